@@ -74,7 +74,7 @@ impl Api {
         if !routes::needs_leader(&request.method, &request.path) {
             return reply::text(404, "this endpoint is not forwarded: use the HTTP address");
         }
-        let is_foreign = |name: &str| !name.is_empty() && name != self.node.cluster_name();
+        let is_foreign = |name: &str| !name.is_empty() && name != self.node.raft().cluster_name();
         if request.header(remote::CLUSTER_HEADER).is_some_and(is_foreign) {
             return remote::misdirected();
         }
@@ -83,8 +83,12 @@ impl Api {
 
     fn answer_from(&self, request: &mut Request<'_>, origin: RequestOrigin) -> Reply {
         stats::add(Stat::AllRequests, 1);
-        let must_rejoin =
-            self.node.stop_reason().or_else(|| self.node.monitor().wiped_member_error()).is_some();
+        let must_rejoin = self
+            .node
+            .health()
+            .stop_reason()
+            .or_else(|| self.node.monitor().wiped_member_error())
+            .is_some();
         let mut reply = self.route(request, origin);
         if must_rejoin && reply.status == 503 {
             reply.headers.push((OUT_HEADER, "1".into()));
@@ -174,11 +178,12 @@ impl Api {
         request: &mut Request<'_>,
         origin: RequestOrigin,
     ) -> Reply {
-        let admitted = if self.node.awaits_settings() && route.work != RouteWork::Monitoring {
-            Err(reply::text(503, AWAITS_SETTINGS))
-        } else {
-            self.authorize(request, route.permission)
-        };
+        let admitted =
+            if self.node.health().awaits_settings() && route.work != RouteWork::Monitoring {
+                Err(reply::text(503, AWAITS_SETTINGS))
+            } else {
+                self.authorize(request, route.permission)
+            };
         let audit = (route.audit == Audit::Logged).then(|| {
             let is_verified = admitted.as_ref().err().is_none_or(only_lacks_permission);
             let user = self.verified_user(request).filter(|_| is_verified);
@@ -300,7 +305,8 @@ fn run_with_undo_warnings(call: &mut RouteCall<'_, '_>, route: &Route) -> Dispat
     }
     let mut reply = run_within_limits(call, route)?;
     if context.has_shrunk() {
-        reply = reply.with(UNDO_BYTES_HEADER, call.node.undo_log().bytes().to_string());
+        reply =
+            reply.with(UNDO_BYTES_HEADER, call.node.time_travel().undo_log().bytes().to_string());
     }
     Ok(if context.has_loss() { reply.with(UNDO_LOST_HEADER, UNDO_LOST_WARNING) } else { reply })
 }

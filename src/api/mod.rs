@@ -215,9 +215,9 @@ pub fn start(
     let forwarder = forwarder.for_member(node.cluster_settings().clone());
     let remote = Arc::new(LeaderClient { node: node.clone(), forwarder });
     let Settings { queue, limits, apply_timeout, .. } = settings;
-    let handle = node.clone();
+    let disk = Arc::clone(node.disk());
     let all_users = settings.users.clone().unwrap_or_else(|| Arc::new(Users::without_file()));
-    all_users.follow(node.cluster_state());
+    all_users.follow(node.cluster_state().shared());
     let users = Arc::clone(&all_users);
     node.monitor().set_login_check(Box::new(move || users.requires_login()));
     let (users, has_tls) = (Arc::clone(&all_users), settings.tls.is_some());
@@ -252,9 +252,11 @@ pub fn start(
             backups.clone(),
         ),
         differences: Arc::new(differences),
-        temp_db: temp_db::TempWorkspace::new(node.folder(), node.space().clone(), move || {
-            handle.disk().free_bytes_min
-        }),
+        temp_db: temp_db::TempWorkspace::new(
+            node.folder(),
+            node.disk().space().clone(),
+            move || disk.status().free_bytes_min,
+        ),
         pending_restore: settings::restore::PendingRestore::default(),
         revert_step: Mutex::default(),
         hold_lease: Arc::default(),
@@ -279,7 +281,7 @@ impl Api {
 
     /// Returns this node's request limits, overridden by any values in the cluster state.
     fn limits(&self) -> Limits {
-        let (values, local) = (self.node.setting_values(), self.settings.limits);
+        let (values, local) = (self.node.cluster_state().setting_values(), self.settings.limits);
         let bytes = values.cluster_value(Setting::RESULT_BYTES).and_then(Value::as_u64);
         Limits {
             query_time_max: values.time_or(Setting::QUERY_TIMEOUT, local.query_time_max),

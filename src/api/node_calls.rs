@@ -17,7 +17,7 @@ impl Api {
     /// Answers a call, or returns `None` if the API has none with this name.
     pub(crate) fn answer_call(&self, name: &str, request: &Value) -> Option<Value> {
         Some(match name {
-            "flush" => self.queue.answer_flush(request, &self.node.cluster().id),
+            "flush" => self.queue.answer_flush(request, &self.node.raft().cluster().id),
             "founder" => self.founder.answer(request).unwrap_or_default(),
             "in-effect" => self.differences.answer(request),
             "overview" => answer_overview(self, request),

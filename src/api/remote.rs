@@ -83,11 +83,11 @@ impl RouteCall<'_, '_> {
     /// Returns `Ok` if the request stays on this node.
     fn route(&mut self, body: ForwardBody<'_>, kind: ForwardKind) -> Result<(), Reply> {
         let Self { api, params, .. } = *self;
-        if self.node.stop_reason().is_some() {
+        if self.node.health().stop_reason().is_some() {
             return Err(self.not_leader());
         }
-        let admission = self.node.admit();
-        if self.node.is_leader() {
+        let admission = self.node.admin().admit(self.node.request());
+        if self.node.raft().is_leader() {
             // Holding the admission makes a leadership transfer wait for this request. Statements
             // do not need that, because they can be forwarded at any time, and a management request
             // may itself be the transfer.
@@ -98,7 +98,7 @@ impl RouteCall<'_, '_> {
         }
         drop(admission);
         if params.origin == RequestOrigin::Node || params.has(QueryFlag::Redirect) {
-            return match api.remote.find() {
+            return match api.remote.find(self.node.request()) {
                 Lookup::Here => Ok(()),
                 Lookup::There(_) | Lookup::Nobody => Err(self.not_leader()),
             };
@@ -116,7 +116,7 @@ impl RouteCall<'_, '_> {
         let is_over_tls = cleartext::is_over_tls(self.request);
         let Request { method, path, query, headers, body: stream, client, .. } = &mut *self.request;
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER_HEADER));
-        headers.push((CLUSTER_HEADER.to_owned(), self.node.cluster_name()));
+        headers.push((CLUSTER_HEADER.to_owned(), self.node.raft().cluster_name()));
         let upload = match body {
             ForwardBody::AsSent(bytes) => Upload::Bytes(bytes, None),
             ForwardBody::AsJson(bytes) => Upload::Bytes(bytes, Some("application/json")),
@@ -137,7 +137,7 @@ impl RouteCall<'_, '_> {
         let outgoing = Outgoing { method, path, query, headers };
         // Every lookup is checked, because a retry may go to another leader.
         let unsafe_leader = OnceCell::new();
-        let find = || match api.remote.find() {
+        let find = || match api.remote.find(self.node.request()) {
             Lookup::There(leader)
                 if is_over_tls
                     && api.node.cluster_settings().would_expose(&leader.raft_address) =>
@@ -237,11 +237,11 @@ impl RouteCall<'_, '_> {
         if params.origin == RequestOrigin::Node {
             return misdirected();
         }
-        if let Some(reason) = self.node.stop_reason() {
+        if let Some(reason) = self.node.health().stop_reason() {
             return reply::text(503, &reason);
         }
         if params.has(QueryFlag::Redirect)
-            && let Lookup::There(leader) = api.remote.find()
+            && let Lookup::There(leader) = api.remote.find(self.node.request())
             && !leader.http_address.is_empty()
         {
             let scheme = api.peers.leader_scheme();

@@ -4,10 +4,13 @@
 //! on every node, but only the leader's proposals take effect.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::handle::Handle;
+use super::handle::writes::Writes;
 use super::proposals::{WriteOptions, internal_statement};
+use super::request_context::RequestContext;
 use super::requests::{Allowance, ProposeError};
 use super::settings::Settings;
 use crate::common::os::Worker;
@@ -71,13 +74,13 @@ pub(crate) fn optimize_request(analysis_limit: u64) -> (Batch, Vec<u8>) {
 
 pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> {
     let jobs = [(VACUUM, settings.vacuum_interval), (OPTIMIZE, settings.optimize_interval)];
-    let handle = handle.clone();
+    let (state, writes) = (Arc::clone(handle.cluster_state()), Arc::clone(handle.writes()));
     Worker::spawn("maintenance", Duration::MAX, move |sleeper| {
         // For each job, its current interval and when that interval began.
         let mut schedule = [(None, Instant::now()); 2];
         let mut wake_at = Instant::now();
         while sleeper.sleep(wake_at.saturating_duration_since(Instant::now())) {
-            let (values, now) = (handle.setting_values(), Instant::now());
+            let (values, now) = (state.setting_values(), Instant::now());
             wake_at = now + CHECK_EVERY;
             for ((job, configured), (every, since)) in jobs.iter().zip(&mut schedule) {
                 let wanted = values.time_or(
@@ -88,7 +91,7 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> 
                     (*every, *since) = (wanted, now);
                 } else if every.is_some_and(|every| *since + every <= now) {
                     *since = now;
-                    perform(&handle, job);
+                    perform(&writes, job);
                 }
                 wake_at = every.map_or(wake_at, |every| wake_at.min(*since + every));
             }
@@ -96,13 +99,19 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> 
     })
 }
 
-fn perform(handle: &Handle, job: &MaintenanceJob) {
+fn perform(writes: &Writes, job: &MaintenanceJob) {
     let (batch, payload) = (job.request)();
     let began = Instant::now();
-    let handle = handle.for_request();
-    handle.request().keep_undo_log();
-    let result =
-        handle.execute(batch, &payload, WAIT_MAX, Allowance::Usual, &WriteOptions::default());
+    let request = RequestContext::default();
+    request.keep_undo_log();
+    let result = writes.execute(
+        &request,
+        batch,
+        &payload,
+        WAIT_MAX,
+        Allowance::Usual,
+        &WriteOptions::default(),
+    );
     let failure = match result {
         Ok(answer) => answer.outcomes.into_iter().find_map(|outcome| match outcome.result {
             StatementResult::Failed(text) => Some(text),

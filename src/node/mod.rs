@@ -66,7 +66,7 @@
 //!
 //! # The path of a write
 //!
-//! On the leader, `Handle::execute` sends the parsed request to the writer. The writer runs all
+//! On the leader, `Writes::execute` sends the parsed request to the writer. The writer runs all
 //! queued requests in the draft. It then locks the consensus state and proposes the changed pages
 //! as one entry, which goes both to the writer's own queue and to the links. The writer appends all
 //! queued entries and syncs. Each follower does the same before it acknowledges the append. The
@@ -133,13 +133,26 @@ pub(crate) use directory::forget::EMPTY_BYTES_MAX;
 pub(crate) use directory::tests::settings as test_settings;
 pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
+pub use handle::admin::Admin;
+pub use handle::backups::Backups;
 pub(crate) use handle::backups::{EarlierState, is_strong_tag};
 pub(crate) use handle::cluster_state::StateError;
+pub use handle::database::LocalDatabase;
+pub use handle::digest::{Digest, Digests};
+pub use handle::disk::Disk;
+pub use handle::entries::AppliedEntries;
+pub use handle::health::Health;
+pub(crate) use handle::history::RestoreLog;
+pub use handle::leadership::Leadership;
 pub use handle::liveness::{Dead, Pulse};
+pub use handle::loads::Restored;
+pub use handle::previous::PreviousDatabase;
+pub use handle::raft::RaftStatus;
+pub use handle::reads::{Reading, Reads};
+pub use handle::repair::Repairs;
 pub(crate) use handle::routes::PeerContact;
-pub(crate) use handle::undo::RestoreLog;
-pub use handle::writes::Restored;
-pub use handle::{digest::Digest, reads::Reading};
+pub use handle::status::StatusReports;
+pub(crate) use handle::time_travel::TimeTravel;
 pub(crate) use identity::{RecoveryCommand, RecoveryProgress, monitor::ProcessHooks};
 pub use joining::discovery::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
@@ -148,6 +161,7 @@ pub(crate) use maintenance::{ANALYSIS_LIMIT_DEFAULT, optimize_request};
 pub(crate) use obstacles::Obstacle;
 pub(crate) use proposals::WriteOptions;
 pub(crate) use refill::fetch::Refill;
+pub(crate) use request_context::RequestContext;
 pub use requests::{
     Accept, Allowance, Answer, Backup, BackupError, BackupHead, DigestError, Format, Freshness,
     Level, LoadError, MemberError, ProposeError, Query, ReadError,

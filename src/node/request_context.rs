@@ -1,17 +1,17 @@
-//! What a request and its writes tell each other about the undo log, the node's record of old page
-//! versions for time travel and reverts.
+//! What the steps of one request tell each other.
 //!
-//! When disk space is low, a write may trim the undo log, and the undo log may be unable to keep
-//! the write itself. A request can forbid the former, and learns of the latter.
+//! When disk space is low, a write may trim the undo log (the node's record of old page versions
+//! for time travel and reverts), and the undo log may be unable to keep the write itself. A request
+//! can forbid the former, and learns of the latter. The context also records the request's
+//! admission, so that its later steps do not wait for a leadership transfer that waits for them.
 //!
-//! The context travels in the `Handle` that `Handle::for_request` returns. Every write that is
-//! submitted through that handle or a clone of it therefore follows the policy and reports back,
-//! whichever method has made it.
+//! Every method that may write takes a context. A request passes the one in the `Handle` that
+//! `Handle::for_request` returns.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::requests::Answer;
-use super::shared::SharedState;
+use super::shared::{AdmissionSlot, SharedState};
 use super::undo_trimming::UndoTrimming;
 
 #[derive(Default)]
@@ -19,9 +19,14 @@ pub(crate) struct RequestContext {
     keeps_undo_log: AtomicBool,
     has_loss: AtomicBool,
     has_shrunk: AtomicBool,
+    admission: AdmissionSlot,
 }
 
 impl RequestContext {
+    pub(super) fn admission(&self) -> &AdmissionSlot {
+        &self.admission
+    }
+
     /// Forbids the request's later writes to trim the undo log.
     pub(crate) fn keep_undo_log(&self) {
         self.keeps_undo_log.store(true, Ordering::Relaxed);

@@ -42,7 +42,7 @@ pub struct Settings {
     pub optimize_interval: Duration,
     /// Maximum number of concurrent backups.
     pub backups_max: usize,
-    /// Refuses writes until [`super::Handle::end_restoring`] is called.
+    /// Refuses writes until [`super::Health::end_restoring`] is called.
     pub restores: bool,
     /// Limits at which the oldest running backup is cancelled.
     pub backup_limits: crate::engine::export::snapshot::Limits,

@@ -8,7 +8,7 @@
 //! can step whole nodes on a simulated network.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,7 @@ use super::cluster::identity_file::IdentityFile;
 use super::consensus::ConsensusDriver;
 use super::directory::archive_recovery::{ArchiveSource, state_at_end};
 use super::directory::{DataDirectory, StartError, start_error};
-use super::handle::backups::BackupTracker;
-use super::handle::{Handle, HandleInner};
+use super::handle::{Handle, Resources};
 use super::identity::monitor::{IdentityMonitor, RecoveryOutcome};
 use super::identity::{files, startup};
 use super::joining::calls::PeerCaller;
@@ -120,8 +119,8 @@ impl Node {
         startup::run_recovery_order(settings, &settings.cluster)
     }
 
-    /// Like [`Self::start`]. With `capture`, the changed rows go to [`Handle::outbox`]. A sole
-    /// voter first compares its log with `archives`.
+    /// Like [`Self::start`]. With `capture`, the changed rows go to the outbox. A sole voter first
+    /// compares its log with `archives`.
     pub(crate) fn start_with(
         settings: &Settings,
         capture: Option<&Capture>,
@@ -137,7 +136,7 @@ impl Node {
             members.configuration().is_only_voter(&directory.identity.node_id())
         });
         let mut node = run(directory, settings)?;
-        if is_alone && node.handle.stop_reason().is_none() {
+        if is_alone && node.handle.health().stop_reason().is_none() {
             await_lead(&node.handle);
         }
         node.maintenance = Some(maintenance::start(&node.handle, settings).map_err(start_error)?);
@@ -169,17 +168,17 @@ impl Node {
     /// Prepares for shutdown as configured: leaves the cluster, or transfers leadership so that
     /// clients need not wait for an election.
     pub fn hand_over(&self) {
-        let has_led = self.handle.is_leader();
+        let has_led = self.handle.raft().is_leader();
         self.leave_or_step_down();
         // The new role is published after the reply, and before the request gate opens.
-        self.handle.await_leader_transfer();
-        if has_led && !self.handle.is_leader() {
+        self.handle.admin().await_leader_transfer(self.handle.request());
+        if has_led && !self.handle.raft().is_leader() {
             std::thread::sleep(TRANSFER_LINGER);
         }
     }
 
     fn leave_or_step_down(&self) {
-        let has_others = self.handle.cluster().members.len() > 1;
+        let has_others = self.handle.raft().cluster().members.len() > 1;
         let flags = &self.handle.monitor().settings.cluster;
         if flags.leaves_on_stop && has_others {
             match self.neighbours.leave() {
@@ -188,13 +187,13 @@ impl Node {
             }
             return;
         }
-        if !flags.steps_down_on_stop || !has_others || !self.handle.is_leader() {
+        if !flags.steps_down_on_stop || !has_others || !self.handle.raft().is_leader() {
             return;
         }
         // A busy successor may need more than one election timeout.
-        let result = self.handle.step_down(None).or_else(|error| {
+        let result = self.handle.admin().step_down(None).or_else(|error| {
             if error == MemberError::TransferTimedOut {
-                self.handle.step_down(None)
+                self.handle.admin().step_down(None)
             } else {
                 Err(error)
             }
@@ -209,14 +208,14 @@ impl Node {
     /// applied, and a final checkpoint speeds up the next start.
     pub fn stop(mut self) {
         drop(self.joining.take());
-        self.handle.inner.shared.set_stopping();
+        self.handle.channels().shared.set_stopping();
         if let Some(maintenance) = &mut self.maintenance {
             maintenance.begin_stop();
         }
         // If the queue is full, the scrub thread sees the stopping flag instead.
-        self.handle.inner.tasks.try_send(ScrubTask::Stop).ok();
-        self.handle.inner.readers.stop();
-        drop(self.handle.inner.events.send(ConsensusEvent::Stop));
+        self.handle.channels().tasks.try_send(ScrubTask::Stop).ok();
+        self.handle.readers().stop();
+        drop(self.handle.channels().events.send(ConsensusEvent::Stop));
         self.interrupt_late_statement();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
@@ -250,15 +249,15 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
     let (parts, inbound) =
         assemble(directory, settings, Arc::new(settings.cluster.clone()), connect)?;
     let NodeParts { consensus, writer, handle, scrub_tasks, interrupter, lock } = parts;
-    let shared = Arc::downgrade(&handle.inner.shared);
+    let shared = Arc::downgrade(&handle.channels().shared);
     let members =
         move || Some(shared.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
     let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
-    handle.inner.readers.healer().set_source(Some(peers));
+    handle.readers().healer().set_source(Some(peers));
     let space_manager = NodeSpaceManager::attach(
         &settings.directory,
-        handle.inner.writer.clone(),
-        &handle.inner.shared,
+        handle.channels().writer_queue.clone(),
+        &handle.channels().shared,
     );
     let (writer_alive, writer_ended) = bounded(0);
     let consensus = move || consensus.run();
@@ -299,7 +298,7 @@ fn connect(parts: TransportParts) -> (Box<dyn Outbound>, Inbound) {
 
 /// Waits until this node leads and has applied its log, including its first entries as leader.
 fn await_lead(handle: &Handle) {
-    let shared = &handle.inner.shared;
+    let shared = &handle.channels().shared;
     let deadline = Instant::now() + READY_WAIT_MAX;
     while !shared.consensus.is_leading() && Instant::now() < deadline {
         std::thread::sleep(LEAD_POLL_EVERY);
@@ -362,7 +361,7 @@ pub(super) fn assemble<T>(
     share_with_reads(&readers, &channels.shared);
     let undo_log = machine.open_undo_log(settings.directory.join(undo_log::DIR_NAME));
     channels.shared.writer.undo_log.set(undo_log);
-    let backups = BackupTracker::new(machine.snapshots());
+    let open_snapshots = machine.snapshots();
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
     channels.shared.writer.cluster_state.set(machine.applied_state().cluster_state());
     let logged = state_at_end(machine.applied_state(), &directory.log);
@@ -399,27 +398,18 @@ pub(super) fn assemble<T>(
 
     let monitored = (shared(), Arc::clone(&readers), Arc::clone(&local));
     let monitor = IdentityMonitor::new(settings.clone(), identity, caller, monitored);
-    let NodeChannels { events, writer_queue, tasks, shared, sessions } = channels;
-    publish_known_damage(&shared, &readers, &settings.directory);
-    let inner = HandleInner {
-        consensus: consensus.sender(&events),
-        events,
-        writer: writer_queue,
-        shared,
+    publish_known_damage(&channels.shared, &readers, &settings.directory);
+    let handle = Handle::new(Resources {
+        consensus: consensus.sender(&channels.events),
+        channels,
         readers,
-        sessions,
-        has_foreign_keys_flag: settings.foreign_keys,
-        backups,
-        loads,
-        log,
-        tasks,
-        scrub: Mutex::default(),
-        monitor,
-        writer_pragmas,
+        monitor: Arc::new(monitor),
         transport: local,
-        tick: settings.tick(),
-    };
-    let handle = Handle { inner: Arc::new(inner), request: Arc::default() };
+        log,
+        uploads: loads,
+        snapshots: open_snapshots,
+        writer_pragmas,
+    });
     let parts = NodeParts { consensus, writer, handle, scrub_tasks, interrupter, lock };
     Ok((parts, inbound))
 }

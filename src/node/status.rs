@@ -1,5 +1,5 @@
 //! The status types that a node reports to operators and monitoring, for example in `/status` and
-//! `/metrics`. `Handle` fills them in on request.
+//! `/metrics`. `StatusReports` fills them in on request.
 //!
 //! `DiskStatus` also holds the rules by which writes are refused when disk space is low.
 

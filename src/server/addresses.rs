@@ -20,7 +20,7 @@ use crate::common::findings::warn_until_restart;
 use crate::common::os::network::LocalAddress;
 use crate::common::{os, outbound};
 use crate::integrations::discovery;
-use crate::node::Handle;
+use crate::node::RaftStatus;
 
 /// Interval between checks for an address and for signals.
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -79,7 +79,7 @@ pub(super) fn poll_task(
     given: &Config,
     resolved: &Config,
     locator: Option<Arc<Locator>>,
-    node: Handle,
+    raft: Arc<RaftStatus>,
     restart: impl Fn() + Send + 'static,
 ) -> Result<Option<PollTask>, ServerError> {
     let Some(wanted) = lan_config(given).cloned() else {
@@ -90,7 +90,7 @@ pub(super) fn poll_task(
     let given = given.clone();
     Ok(Some(Box::new(move || {
         let is_held = LocalAddress::all().iter().any(|local| local.ip == chosen);
-        if (!is_held || node.cluster().leader.is_none())
+        if (!is_held || raft.cluster().leader.is_none())
             && let Ok(Some(new)) = discovery::lan_address(&wanted, &given)
             && new != chosen
         {

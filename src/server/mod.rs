@@ -165,7 +165,8 @@ pub(crate) fn serve(
     let mut node = start_node(config, &settings, &components).map_err(to_error)?;
     if may_restart {
         let backups = components.backups.handle.clone();
-        let hooks = restart::process_hooks(&node.handle(), backups, restart.clone(), recovery);
+        let hooks =
+            restart::process_hooks(node.handle().entries(), backups, restart.clone(), recovery);
         node.handle().monitor().set_process_hooks(hooks);
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
@@ -194,7 +195,7 @@ pub(crate) fn serve(
     poll_tasks.extend([
         setup::watch_keys(&config.folder, node.handle(), restart.clone()),
         setup_api.map(SetupHandler::poll_task),
-        addresses::poll_task(given, config, locator, node.handle(), restart)?,
+        addresses::poll_task(given, config, locator, Arc::clone(node.handle().raft()), restart)?,
     ]);
     let poller = services::poll(poll_tasks.into_iter().flatten().collect()).map_err(to_error)?;
 
@@ -240,7 +241,7 @@ impl StartedServer {
         if *end == AfterStop::Stop {
             self.node.hand_over();
         }
-        self.node.handle().changes().end();
+        self.node.handle().reads().changes().end();
         api.forwarded_sessions.end_transactions_during(|| {
             drop(self.socket);
             self.server.shutdown(GRACE);
@@ -341,7 +342,7 @@ fn start_node(
     let is_founder = SetupDir::is_founder(&settings.directory);
     let local = HostSettings { flags, is_founder, parse_capture: Some(cdc::capture_of) };
     let node = Node::start_with(settings, components.capture(), Some(&archives), local)?;
-    node.handle().set_priority(config.priority);
+    node.handle().admin().set_priority(config.priority);
     Ok(node)
 }
 

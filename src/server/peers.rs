@@ -85,7 +85,7 @@ pub(super) struct BackupPeers {
 
 impl backup::Peers for BackupPeers {
     fn others(&self) -> Vec<String> {
-        let cluster = self.node.cluster();
+        let cluster = self.node.raft().cluster();
         let others = cluster.members.into_iter().filter(|(id, _)| *id != cluster.id);
         others.map(|(_, member)| member.raft_address).collect()
     }
@@ -174,7 +174,7 @@ impl PeerHandler {
     fn answer_to(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         let mut answer = match name {
             "backups" => backup::answer(Some(&self.backups), &self.local_catalogue, question),
-            "cdc" => cdc::answer(self.node.outbox().as_deref(), question)?,
+            "cdc" => cdc::answer(self.node.entries().outbox().as_deref(), question)?,
             "secret" if let Some(setup) = &self.setup_api => setup.secret.answer(question)?,
             _ if let Some(answer) = self.api.answer_call(name, question) => answer,
             _ => self.neighbours.dispatch(name, question)?,

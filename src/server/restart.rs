@@ -18,7 +18,7 @@ use crate::api::UnwrittenBatch;
 use crate::common::config::{self, Config, Failure, FlagValues, Parsed, remembered};
 use crate::common::os;
 use crate::common::os::fs::{self, File};
-use crate::node::{Handle, ProcessHooks, StartError};
+use crate::node::{AppliedEntries, ProcessHooks, StartError};
 use crate::recovery::backup::BackupHandle;
 
 /// The running executable, even if an upgrade has removed its file. It is only a fallback, because
@@ -63,12 +63,12 @@ pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
 /// Builds the hooks through which the node can restart this process. `stop` ends the wait for
 /// signals, and `outcome` is the result of a takeover or rejoin during this startup.
 pub(super) fn process_hooks(
-    node: &Handle,
+    entries: &AppliedEntries,
     backups: BackupHandle,
     stop: impl Fn() + Send + Sync + 'static,
     outcome: Option<Result<(), StartError>>,
 ) -> ProcessHooks {
-    let has_cdc = node.capture_probe();
+    let has_cdc = entries.capture_probe();
     let lacking_flags = Box::new(move || {
         let flags = [("-auto-backup", backups.has_targets()), ("-cdc-config", has_cdc())];
         flags.into_iter().filter(|(_, has)| !has).map(|(flag, _)| flag).collect()

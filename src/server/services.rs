@@ -96,7 +96,7 @@ fn push_metrics(
     node: &Handle,
     api: &Arc<Api>,
 ) -> io::Result<MetricsPusher> {
-    let (id, source) = (node.cluster().id, Arc::clone(api));
+    let (id, source) = (node.raft().cluster().id, Arc::clone(api));
     let pusher = MetricsPusher::start(to, every, id, move || api::samples(&source))?;
     api.process.show("otlp_metrics", pusher.status());
     Ok(pusher)

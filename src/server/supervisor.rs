@@ -11,7 +11,7 @@ use sd_notify::NotifyState;
 
 use crate::common::config::Config;
 use crate::common::os::{self, Worker};
-use crate::node::{Dead, Handle, Pulse};
+use crate::node::{Dead, Handle};
 
 /// Health checks per watchdog timeout, so that three may be late on a busy machine.
 const CHECKS_PER_DEADLINE: u32 = 4;
@@ -30,9 +30,9 @@ const EXTEND_EVERY: Duration = Duration::from_secs(1);
 pub(super) fn notify_ready(node: &Handle, config: &Config) -> io::Result<Option<Worker>> {
     let status = format!("serving at {}://{}", config.http_tls.scheme(), config.http_advertised);
     notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
-    node.stop_reason().inspect(|reason| notify_status(reason));
+    node.health().stop_reason().inspect(|reason| notify_status(reason));
     // A `Pulse` checks whether the consensus and writer threads respond.
-    let (mut pulse, mut is_healthy) = (Pulse::of(node), true);
+    let (mut pulse, mut is_healthy) = (node.pulse(), true);
     watchdog(move |every| {
         let health = pulse.feel(every / WAITS_PER_CHECK);
         match health {

@@ -75,9 +75,9 @@ impl World {
             return;
         }
         background.next_run_at = now + self.random.between(ELECTION / 2, ELECTION);
-        let (join_state, host) = (&handle.inner.monitor.join_state, &NonBlockingHost::new(&handle));
+        let (join_state, host) = (&handle.monitor().join_state, &NonBlockingHost::new(&handle));
         let mut flags = node.flags.clone();
-        if handle.cluster().members.is_empty() {
+        if handle.raft().cluster().members.is_empty() {
             flags.join.extend(join_state.recalled());
         }
         flags.join.extend(files::pending_rejoin_address(&node.dir).expect("it can be read"));
@@ -89,38 +89,38 @@ impl World {
         let joining = Joiner { leave_marker, settings: &flags, join_state, host, caller, stop };
         joining.join_or_bootstrap().ok();
         handle.monitor().poll(&mut background.poll_state);
-        if handle.superseded().is_none() {
+        if handle.health().superseded().is_none() {
             joining.check_record(&mut background.watch);
         }
-        if handle.is_caught_up() && !background.wants_restart.load(Ordering::Relaxed) {
+        if handle.raft().is_caught_up() && !background.wants_restart.load(Ordering::Relaxed) {
             files::remove_order(&node.dir).expect("it can be removed");
         }
-        if handle.is_restoring() && !handle.monitor().is_database_empty() {
+        if handle.health().is_restoring() && !handle.monitor().is_database_empty() {
             handle.monitor().record_restored();
             node.is_restoring = false;
-            handle.end_restoring();
-        } else if handle.is_restoring() {
-            propose(&handle.inner, &json!([CREATE_TABLE]).to_string());
+            handle.health().end_restoring();
+        } else if handle.health().is_restoring() {
+            propose(&handle, &json!([CREATE_TABLE]).to_string());
         }
         self.deliver_priority_request(at, &handle);
     }
 
     /// Delivers the node's next request for a peer's leadership priority, and hands it the reply.
     fn deliver_priority_request(&mut self, at: usize, handle: &Handle) {
-        let Ok(inquiry) = handle.inner.shared.rank_queue.1.try_recv() else { return };
+        let Ok(inquiry) = handle.channels().shared.rank_queue.1.try_recv() else { return };
         let peer = self.nodes.iter().position(|node| node.address == inquiry.address);
         let peer = peer.filter(|to| !self.cut.contains(&(at, *to)));
         let report = peer.and_then(|to| {
             self.enter(to);
             let parts = &mut self.nodes[to].running.as_mut()?.parts;
             let (reply, report) = oneshot::channel();
-            parts.handle.inner.events.send(ConsensusEvent::Report { reply }).expect("it runs");
+            parts.handle.channels().events.send(ConsensusEvent::Report { reply }).expect("it runs");
             parts.consensus.turn(false);
             report.try_recv().ok()
         });
         self.count("priorities asked for");
         handle
-            .inner
+            .channels()
             .events
             .send(ConsensusEvent::Reported { from: inquiry.id, report })
             .expect("it runs");
@@ -132,7 +132,8 @@ impl World {
         else {
             return true;
         };
-        let (sender, receiver) = (&from.inner.transport, &to.parts.handle.inner.transport);
+        let (sender, receiver) =
+            (from.network().local_node(), to.parts.handle.network().local_node());
         if sender.id() != &flight.from.id || receiver.cluster().is_empty() {
             return true;
         }

@@ -30,11 +30,12 @@ pub(super) enum BackupState {
 impl RunningNode {
     /// Asks the writer for a snapshot.
     pub(super) fn take_snapshot(&self) -> PendingSnapshot {
-        let inner = &self.parts.handle.inner;
-        let connection = snapshot::connect(&inner.readers.path()).expect("the database opens");
+        let handle = &self.parts.handle;
+        let connection = snapshot::connect(&handle.readers().path()).expect("the database opens");
         let (reply, pinned) = oneshot::channel();
-        inner
-            .writer
+        handle
+            .channels()
+            .writer_queue
             .send(WriterMessage::Snapshot { connection, reply })
             .expect("the writer is there");
         pinned

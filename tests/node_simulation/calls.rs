@@ -37,16 +37,17 @@ impl CallNetwork {
     /// Whether a majority follows `leader` and can reach it. This stands in for a round of
     /// heartbeats, which cannot happen while the only thread waits for a call.
     fn has_majority(&self, leader: &Handle) -> bool {
-        let (id, raft) = (leader.inner.transport.id(), leader.inner.shared.consensus.raft());
+        let (id, raft) =
+            (leader.network().local_node().id(), leader.channels().shared.consensus.raft());
         let (nodes, cut) = (lock(&self.nodes), lock(&self.cut));
-        let own = nodes.values().find(|(_, node)| node.inner.transport.id() == id);
+        let own = nodes.values().find(|(_, node)| node.network().local_node().id() == id);
         let followers = nodes.values().filter(|(at, node)| {
-            let view = node.inner.shared.consensus.raft();
-            raft.membership.configuration().is_voter(node.inner.transport.id())
+            let view = node.channels().shared.consensus.raft();
+            raft.membership.configuration().is_voter(node.network().local_node().id())
                 && (view.term, &view.leader) == (raft.term, &raft.leader)
                 && own.is_some_and(|(own, _)| own == at || !cut.contains(&(*at, *own)))
         });
-        leader.is_leader() && 2 * followers.count() > raft.membership.voters()
+        leader.raft().is_leader() && 2 * followers.count() > raft.membership.voters()
     }
 }
 
@@ -73,7 +74,7 @@ impl PeerCaller for SimulatedCaller {
         }
         let host = NonBlockingHost::new(&handle);
         let answer = if name == "join" {
-            let join_state = &handle.inner.monitor.join_state;
+            let join_state = &handle.monitor().join_state;
             calls::answer(name, request, join_state, &host).map_err(Into::into)
         } else {
             host.0.dispatch(name, request)
@@ -98,11 +99,11 @@ impl NonBlockingHost {
 
 impl JoinHost for NonBlockingHost {
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
-        let inner = &self.1.inner;
-        if !inner.shared.consensus.is_leading() {
+        let handle = &self.1;
+        if !handle.channels().shared.consensus.is_leading() {
             return Err(MemberError::NotLeader);
         }
-        let raft = inner.shared.consensus.raft();
+        let raft = handle.channels().shared.consensus.raft();
         if let ChangeRequest::Join { member, cluster, .. } = &request
             && let Some(listed) = raft.membership.members.get(&member.id)
             && (listed.node_id(), &listed.raft_address) == (member.node_id(), &member.raft_address)
@@ -111,7 +112,8 @@ impl JoinHost for NonBlockingHost {
         {
             return Ok(());
         }
-        inner
+        handle
+            .channels()
             .events
             .send(ConsensusEvent::Change { request, reply: oneshot::channel().0 })
             .expect("it runs");

@@ -13,6 +13,7 @@ use super::node::Node;
 use super::random::Random;
 use super::serializability::TABLES;
 use crate::engine::run::outcome::{Outcome, StatementResult};
+use crate::node::Handle;
 use crate::node::loads::{Replaces, StagedBody};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::{self, Proposal};
@@ -111,22 +112,27 @@ impl Clients {
     pub(super) fn send_request(&mut self, node: &mut Node, random: &mut Random, loads: u64) {
         let (at, boot_count) = (node.index, node.boot_count);
         let Some(running) = &mut node.running else { return };
-        let inner = &running.parts.handle.inner;
-        if self.waiting.len() >= WAITING_MAX || !inner.shared.consensus.is_leading() {
+        let handle = &running.parts.handle;
+        if self.waiting.len() >= WAITING_MAX || !handle.channels().shared.consensus.is_leading() {
             return;
         }
         if !self.has_table {
             let sql = "CREATE TABLE IF NOT EXISTS rows(id INTEGER PRIMARY KEY, n INTEGER, b TEXT)";
-            let reply = propose(inner, &json!([&[sql], &TABLES[..]].concat()).to_string());
+            let reply = propose(handle, &json!([&[sql], &TABLES[..]].concat()).to_string());
             self.waiting.push(PendingRequest::Table(reply));
         } else if random.chance(loads) {
             let upload = &mut self.file.as_slice();
-            let staged = inner.loads.stage(upload, Accept::File, UndoTrimming::MayShorten);
+            let staged =
+                handle.loads().uploads().stage(upload, Accept::File, UndoTrimming::MayShorten);
             // The same file may be staged already.
             let Ok(Some(staged)) = staged else { return };
             let (reply, held) = bounded(1);
             let sha256 = staged.sha256().to_owned();
-            inner.events.send(ConsensusEvent::ReplicateBody { sha256, reply }).expect("it runs");
+            handle
+                .channels()
+                .events
+                .send(ConsensusEvent::ReplicateBody { sha256, reply })
+                .expect("it runs");
             self.waiting.push(PendingRequest::Replicating {
                 at,
                 boot_count,
@@ -142,7 +148,7 @@ impl Clients {
             };
             let text = "x".repeat(super::random::to_usize(bytes));
             let sql = "INSERT INTO rows VALUES(?, ?, ?)";
-            let reply = propose(inner, &json!([[sql, self.last_row_id, bytes, text]]).to_string());
+            let reply = propose(handle, &json!([[sql, self.last_row_id, bytes, text]]).to_string());
             self.waiting.push(PendingRequest::Insert { id: self.last_row_id, reply });
         }
     }
@@ -194,7 +200,7 @@ impl Clients {
                     let (kept, allowance) = (Some(Arc::clone(&staged)), Allowance::Usual);
                     let reply = proposals::ReplyTo::One(reply);
                     let proposal = Proposal { command, body, reply, staged: kept, allowance };
-                    let events = &running.parts.handle.inner.events;
+                    let events = &running.parts.handle.channels().events;
                     events.send(ConsensusEvent::Propose(proposal)).expect("it runs");
                     self.waiting.push(PendingRequest::Load { reply: answer, _staged: staged });
                 }
@@ -231,7 +237,7 @@ impl Clients {
     }
 }
 
-pub(super) fn propose(inner: &super::super::handle::HandleInner, payload: &str) -> Reply {
+pub(super) fn propose(handle: &Handle, payload: &str) -> Reply {
     let (statements, _) =
         crate::replication::command::parse_statements(payload.as_bytes()).expect("it is SQL");
     let batch = crate::replication::command::Batch {
@@ -245,7 +251,11 @@ pub(super) fn propose(inner: &super::super::handle::HandleInner, payload: &str) 
     let reply = proposals::ReplyTo::One(reply);
     let proposal = Proposal { command, body, reply, staged: None, allowance };
     // The caller detects a rejection by the closed channel.
-    drop(inner.submit(proposal, crate::node::WriteOptions::default(), UndoTrimming::MayShorten));
+    drop(handle.writes().submit(
+        proposal,
+        crate::node::WriteOptions::default(),
+        UndoTrimming::MayShorten,
+    ));
     answer
 }
 

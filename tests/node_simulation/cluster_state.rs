@@ -63,7 +63,7 @@ fn propose(handle: &Handle, edit: impl FnOnce(&mut ClusterState)) -> AnswerRecei
     edit(&mut after);
     let request =
         WriterRequest::for_state_change(before.change_to(&after), reply, WriteOptions::default());
-    handle.inner.writer.send(WriterMessage::Run(request)).expect("it runs");
+    handle.channels().writer_queue.send(WriterMessage::Run(request)).expect("it runs");
     answer
 }
 
@@ -84,7 +84,7 @@ impl World {
     }
 
     pub(super) fn change_state(&mut self, at: usize) {
-        let leader = self.handle(at).filter(Handle::is_leader);
+        let leader = self.handle(at).filter(|node| node.raft().is_leader());
         let Some(clients) = &mut self.state_clients else { return };
         clients.waiting.retain(|(id, answer)| match answer.try_recv() {
             Ok(Ok(answer)) if answer.index > 0 => {
@@ -108,10 +108,12 @@ impl World {
         let (Some(handle), Some(clients)) = (self.handle(at), &mut self.state_clients) else {
             return;
         };
-        let (state, applied) = (handle.cluster_state().get(), handle.progress().1);
+        let (state, applied) = (handle.cluster_state().get(), handle.raft().progress().1);
         let now = (applied, state.settings_version());
-        let before =
-            clients.observed.insert(handle.inner.transport.id().clone(), now).unwrap_or_default();
+        let before = clients
+            .observed
+            .insert(handle.network().local_node().id().clone(), now)
+            .unwrap_or_default();
         assert!(before.1 <= now.1, "node {at} has set its settings back: {before:?} to {now:?}");
         // States cannot be compared by index after a takeover (a manual failover), because an index
         // then no longer identifies one entry.
@@ -126,7 +128,7 @@ impl World {
         for (id, _) in clients.acknowledged.iter().filter(|(_, index)| *index <= applied) {
             assert!(users.contains_key(&id.to_string()), "node {at} lacks user {id}");
         }
-        for entry in handle.applied_entries(applied, 0).unwrap_or_default() {
+        for entry in handle.entries().read(applied, 0).unwrap_or_default() {
             assert!(!Command::is_state_change(&entry.body), "the archive would get a secret");
         }
     }

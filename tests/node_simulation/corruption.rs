@@ -138,7 +138,8 @@ impl World {
         if let Some(running) = &self.nodes[at].running
             && self.random.chance(200)
         {
-            let cluster = running.parts.handle.inner.shared.consensus.raft().membership.cluster;
+            let cluster =
+                running.parts.handle.channels().shared.consensus.raft().membership.cluster;
             let may_damage_log = !cluster.is_empty() && self.can_lose_disk() && self.has_all_logs();
             self.kill(at);
             let dir = self.nodes[at].dir.clone();

@@ -33,7 +33,7 @@ impl World {
             self.nodes.iter().filter_map(Node::endpoint).map(|endpoint| endpoint.id).collect();
         let mut running = self.nodes.iter().filter_map(|node| node.running.as_ref());
         let all_are_voters = running.any(|running| {
-            let raft = running.parts.handle.inner.shared.consensus.raft();
+            let raft = running.parts.handle.channels().shared.consensus.raft();
             let voters = raft.membership.configuration();
             raft.commit >= raft.membership_index && ids.iter().all(|id| voters.is_voter(id))
         });
@@ -89,22 +89,34 @@ impl World {
         let trailing = self.random.below(5);
         let removed = self.random.below(self.nodes.len() as u64).to_string();
         let Some(running) = &self.nodes[at].running else { return };
-        let inner = &running.parts.handle.inner;
+        let handle = &running.parts.handle;
         let mut done = Vec::new();
         if happens[0] {
             let (reply, _) = oneshot::channel();
-            inner.writer.send(WriterMessage::Checkpoint { trailing, reply }).expect("it runs");
+            handle
+                .channels()
+                .writer_queue
+                .send(WriterMessage::Checkpoint { trailing, reply })
+                .expect("it runs");
             done.push("checkpoints");
         }
-        if happens[1] && inner.shared.consensus.is_leading() {
+        if happens[1] && handle.channels().shared.consensus.is_leading() {
             let (reply, _) = oneshot::channel();
-            inner.events.send(ConsensusEvent::StepDown { to: None, reply }).expect("it runs");
+            handle
+                .channels()
+                .events
+                .send(ConsensusEvent::StepDown { to: None, reply })
+                .expect("it runs");
             done.push("transfers");
         }
-        if happens[2] && inner.shared.consensus.is_leading() {
+        if happens[2] && handle.channels().shared.consensus.is_leading() {
             let (reply, _) = oneshot::channel();
             let request = ChangeRequest::Remove { id: removed, is_forced: false };
-            inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
+            handle
+                .channels()
+                .events
+                .send(ConsensusEvent::Change { request, reply })
+                .expect("it runs");
             done.push("removals");
         }
         done.into_iter().for_each(|event| self.count(event));

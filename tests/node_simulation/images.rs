@@ -144,37 +144,37 @@ impl<'a> ImageRun<'a> {
     }
 
     fn leader(&self) -> Option<Handle> {
-        let leads = |at: &usize| self.world.handle(*at).is_some_and(|node| node.is_leader());
+        let leads = |at: &usize| self.world.handle(*at).is_some_and(|node| node.raft().is_leader());
         let at = self.members.keys().copied().find(leads)?;
         self.world.enter(at);
         self.world.handle(at)
     }
 
     fn rows(&self, at: usize) -> Rows {
-        let read = |node: Handle| read_rows(&node.inner.readers.connect());
+        let read = |node: Handle| read_rows(&node.readers().connect());
         self.world.handle(at).map_or_default(read)
     }
 
     /// What `/readyz` would report about a takeover or a fork.
     fn complaint(&self, at: usize) -> Option<String> {
         let node = self.world.handle(at)?;
-        node.stop_reason().or_else(|| node.monitor().stalemate())
+        node.health().stop_reason().or_else(|| node.monitor().stalemate())
     }
 
     fn serves(&self, at: usize) -> bool {
         let Some(node) = self.world.handle(at) else { return false };
         // A replica remembers its last leader, but `/readyz` also contacts that leader.
-        let leader = node.inner.shared.consensus.raft().leader;
+        let leader = node.channels().shared.consensus.raft().leader;
         let leader = leader.and_then(|id| self.world.handle(id.parse().ok()?));
-        leader.is_some_and(|leader| leader.is_leader())
-            && node.is_caught_up()
+        leader.is_some_and(|leader| leader.raft().is_leader())
+            && node.raft().is_caught_up()
             && self.complaint(at).is_none()
     }
 
     /// Proposes a row at `leader`, and returns whether it was acknowledged in time.
     fn insert(&mut self, leader: &Handle, row: i64) -> bool {
         let insert = format!("INSERT OR IGNORE INTO rows VALUES({row}, 1, '')");
-        let reply = propose(&leader.inner, &json!([CREATE_TABLE, insert]).to_string());
+        let reply = propose(&leader, &json!([CREATE_TABLE, insert]).to_string());
         self.pass(ELECTION / 2);
         matches!(reply.try_recv(), Ok(Ok(_)))
     }
@@ -194,7 +194,7 @@ impl<'a> ImageRun<'a> {
 
     /// Whether each member votes according to node `at`, unless a change is under way.
     fn roles_at(&self, at: usize) -> Option<BTreeMap<usize, bool>> {
-        let raft = self.world.handle(at)?.inner.shared.consensus.raft();
+        let raft = self.world.handle(at)?.channels().shared.consensus.raft();
         let members = raft.membership.members.values();
         let is_settled =
             raft.commit >= raft.membership_index && members.clone().all(|one| !one.is_joining);
@@ -239,7 +239,7 @@ impl<'a> ImageRun<'a> {
         self.steps.push(format!("{request:?}"));
         self.repeat("change its members", |run| {
             for at in 0..NODES {
-                if let Some(leader) = run.world.handle(at).filter(Handle::is_leader) {
+                if let Some(leader) = run.world.handle(at).filter(|node| node.raft().is_leader()) {
                     run.world.enter(at);
                     NonBlockingHost::new(&leader).change(request.clone()).ok();
                 }
@@ -270,7 +270,7 @@ impl<'a> ImageRun<'a> {
     /// Runs a command as the operator would, and returns whether the node has accepted it.
     fn command(&mut self, at: usize, command: RecoveryCommand) -> bool {
         // A leader would wait for its majority, which cannot answer while this thread waits.
-        let Some(node) = self.world.handle(at).filter(|node| !node.is_leader()) else {
+        let Some(node) = self.world.handle(at).filter(|node| !node.raft().is_leader()) else {
             return false;
         };
         self.world.enter(at);
@@ -360,7 +360,7 @@ impl<'a> ImageRun<'a> {
     fn offer_write(&mut self, row: i64) {
         for at in 0..NODES {
             self.world.enter(at);
-            if let Some(leader) = self.world.handle(at).filter(Handle::is_leader)
+            if let Some(leader) = self.world.handle(at).filter(|node| node.raft().is_leader())
                 && self.insert(&leader, row * 10 + i64::try_from(at).expect("it is small"))
             {
                 self.steps.push(format!("{at} acknowledges a write"));
@@ -383,7 +383,7 @@ impl<'a> ImageRun<'a> {
     }
 
     fn restart_stopped_node_alone(&mut self) {
-        let is_stopped = |world: &World, at| world.handle(at)?.stop_reason();
+        let is_stopped = |world: &World, at| world.handle(at)?.health().stop_reason();
         let Some(at) = (0..NODES).find(|at| is_stopped(self.world, *at).is_some()) else { return };
         self.steps.push(format!("{at} restarts alone"));
         self.cut_off(at);
@@ -401,7 +401,7 @@ impl<'a> ImageRun<'a> {
     fn is_one_cluster(&self) -> bool {
         let counted = (0..NODES).filter(|at| self.members.contains_key(at) || self.serves(*at));
         let state = |at| {
-            let leader = self.world.handle(at)?.inner.shared.consensus.raft().leader;
+            let leader = self.world.handle(at)?.channels().shared.consensus.raft().leader;
             self.serves(at).then(|| (leader, self.rows(at)))
         };
         let states: BTreeSet<_> = counted.map(state).collect();
@@ -455,7 +455,7 @@ impl<'a> ImageRun<'a> {
 
     /// Whether three nodes have all forked from each other, which two commands cannot express.
     fn has_three_sides(&self) -> bool {
-        let log = |at| Some(self.world.handle(at)?.inner.shared.consensus.raft().log);
+        let log = |at| Some(self.world.handle(at)?.channels().shared.consensus.raft().log);
         let logs: Vec<_> = (0..NODES).filter_map(log).collect();
         logs.iter().any(|first| {
             let others = || logs.iter().filter(|other| first.has_forked_from(other));

@@ -96,7 +96,7 @@ impl World {
         self.nodes[0].is_restoring = self.nodes[0].has_backup;
         self.starts = [(0, 0)].into();
         self.run_for(3 * ELECTION, false);
-        propose(&self.handle(0).expect("it runs").inner, &json!([CREATE_TABLE]).to_string());
+        propose(&self.handle(0).expect("it runs"), &json!([CREATE_TABLE]).to_string());
         self.run_for(ELECTION, false);
         self.starts.extend((1..machines).map(|at| (at, 0)));
     }
@@ -169,7 +169,7 @@ impl World {
         (self.nodes[spare].flags.join, self.nodes[spare].flags.is_voter) = (Vec::new(), true);
         self.starts.insert(spare, 0);
         self.run_for(3 * ELECTION, false);
-        propose(&self.handle(spare).expect("it runs").inner, &json!([CREATE_TABLE]).to_string());
+        propose(&self.handle(spare).expect("it runs"), &json!([CREATE_TABLE]).to_string());
         self.run_for(ELECTION, false);
         self.stop(spare);
         self.starts.remove(&spare);
@@ -210,7 +210,7 @@ impl World {
     fn change_role(&mut self, at: usize) {
         self.count("changes of role");
         for (_, handle) in self.handles() {
-            let is_voter = !handle.cluster().members[&at.to_string()].is_voter;
+            let is_voter = !handle.raft().cluster().members[&at.to_string()].is_voter;
             let request = ChangeRequest::Assign { id: at.to_string(), is_voter };
             super::calls::NonBlockingHost::new(&handle).change(request).ok();
         }
@@ -219,10 +219,11 @@ impl World {
     fn write_row(&mut self, id: i64) {
         let sql = json!([format!("INSERT OR IGNORE INTO rows VALUES({id}, 1, '')")]).to_string();
         for _ in 0..ROUNDS_MAX {
-            for (at, handle) in self.handles().into_iter().filter(|(_, handle)| handle.is_leader())
+            for (at, handle) in
+                self.handles().into_iter().filter(|(_, handle)| handle.raft().is_leader())
             {
                 self.enter(at);
-                propose(&handle.inner, &sql);
+                propose(&handle, &sql);
                 if !self.has_users(&handle, id) {
                     add_user(&handle, id);
                 }
@@ -253,25 +254,29 @@ impl World {
                 .into_iter()
                 .filter(|(_, handle)| handle.monitor().local_data() == LocalData::Written)
                 .collect();
-            for (_, handle) in holders.iter().filter(|(_, handle)| handle.superseded().is_some()) {
+            for (_, handle) in
+                holders.iter().filter(|(_, handle)| handle.health().superseded().is_some())
+            {
                 if let Ok(plan) = handle.monitor().plan(handle, RecoveryCommand::Rejoin) {
                     self.count("rejoins");
                     handle.monitor().submit(&plan).expect("it is allowed");
                 }
             }
             let lacks_vote = |leader: &Handle| {
-                let known = leader.inner.shared.consensus.raft().membership;
+                let known = leader.channels().shared.consensus.raft().membership;
                 let mut known = known.members.values().chain(known.left_out());
-                leader.is_leader() && known.any(|member| member.id == "0" && !member.is_voter)
+                leader.raft().is_leader()
+                    && known.any(|member| member.id == "0" && !member.is_voter)
             };
             if self.handle(0).is_some_and(|handle| handle.monitor().wiped_member_error().is_some())
                 && holders.iter().any(|(_, handle)| lacks_vote(handle))
             {
                 self.restart_first_with_join();
             }
-            let members = holders.iter().filter(|(_, handle)| !handle.cluster().members.is_empty());
+            let members =
+                holders.iter().filter(|(_, handle)| !handle.raft().cluster().members.is_empty());
             let members: Vec<usize> = members.map(|(at, _)| *at).collect();
-            if !holders.iter().any(|(_, handle)| handle.is_leader()) && !members.is_empty() {
+            if !holders.iter().any(|(_, handle)| handle.raft().is_leader()) && !members.is_empty() {
                 self.order_takeover(members[round % members.len()]);
             }
         }
@@ -293,14 +298,14 @@ impl World {
     fn is_one_cluster(&self, rows: i64) -> bool {
         let handles = self.handles();
         let ids: BTreeSet<_> =
-            handles.iter().map(|(_, handle)| handle.inner.transport.id().clone()).collect();
+            handles.iter().map(|(_, handle)| handle.network().local_node().id().clone()).collect();
         let is_healthy = |handle: &Handle| {
-            let raft = handle.inner.shared.consensus.raft();
+            let raft = handle.channels().shared.consensus.raft();
             let members = raft.membership.members.values().filter(|member| !member.is_joining);
             members.map(crate::node::Member::node_id).collect::<BTreeSet<_>>() == ids
                 && raft.commit == raft.last.index
-                && handle.has_leader()
-                && handle.superseded().is_none()
+                && handle.raft().has_leader()
+                && handle.health().superseded().is_none()
                 && row_count(handle) == Some(rows)
                 && self.has_users(handle, rows)
         };
@@ -312,10 +317,10 @@ impl World {
     /// immediately that it was started by mistake.
     fn check_reads(&self) {
         for (at, handle) in self.handles() {
-            let is_exempt =
-                handle.cluster().members.keys().eq([&at.to_string()]) && !handle.is_restoring();
+            let is_exempt = handle.raft().cluster().members.keys().eq([&at.to_string()])
+                && !handle.health().is_restoring();
             let reads_nothing =
-                handle.monitor().is_database_empty() && handle.absent_data().is_none();
+                handle.monitor().is_database_empty() && handle.health().absent_data().is_none();
             assert!(!reads_nothing || is_exempt, "node {at} answers reads without its data");
         }
         for text in lock(&self.call_network.refusals).drain(..) {
@@ -324,7 +329,8 @@ impl World {
     }
 
     fn check_one_cluster(&self) {
-        let serves = |handle: &Handle| handle.is_leader() && handle.absent_data().is_none();
+        let serves =
+            |handle: &Handle| handle.raft().is_leader() && handle.health().absent_data().is_none();
         let leaders: Vec<_> =
             self.handles().into_iter().filter(|(_, handle)| serves(handle)).collect();
         assert!(leaders.len() <= 1, "two clusters serve: {}", self.describe());
@@ -336,6 +342,6 @@ impl World {
 }
 
 fn row_count(handle: &Handle) -> Option<i64> {
-    let connection = handle.inner.readers.connect();
+    let connection = handle.readers().connect();
     connection.query_row("SELECT count(*) FROM rows", [], |row| row.get(0)).ok()
 }

@@ -48,7 +48,7 @@ impl Invariants {
     pub(super) fn check(&mut self, node: &Node, before: &Path) {
         let Some(running) = &node.running else { return };
         let applied = running.parts.writer.applied();
-        let path = running.parts.handle.inner.readers.path();
+        let path = running.parts.handle.readers().path();
         let file = std::fs::metadata(&path);
         let links = file.expect("the database exists").nlink();
         assert_eq!(links, 1, "a checkpoint of node {} would change a loaded file", node.index);
@@ -99,10 +99,10 @@ impl Invariants {
 
     fn with_connection<T>(&mut self, node: &Node, read: impl FnOnce(&Connection) -> T) -> T {
         let running = node.running.as_ref().expect("it was asked whether it runs");
-        let path = running.parts.handle.inner.readers.path();
+        let path = running.parts.handle.readers().path();
         let is_open = self.open.get(&node.index).is_some_and(|(known, _)| *known == path);
         if !is_open {
-            let connection = running.parts.handle.inner.readers.connect();
+            let connection = running.parts.handle.readers().connect();
             self.open.insert(node.index, (path, connection));
         }
         read(&self.open[&node.index].1)

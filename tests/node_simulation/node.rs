@@ -165,9 +165,9 @@ impl Node {
             };
         let (parts, (inbox, log, body_refs)) =
             assemble(directory, &settings, caller, connect).expect("its parts fit");
-        let damage = parts.handle.inner.shared.damage();
+        let damage = parts.handle.channels().shared.damage();
         assert!(damage.is_none(), "node {} starts, and {damage:?}", self.index);
-        spares.connect(self.index, &parts.handle.inner.readers);
+        spares.connect(self.index, parts.handle.readers());
         self.boot_count += 1;
         let mut running = RunningNode {
             parts,
@@ -189,7 +189,7 @@ impl Node {
         running.parts.writer.begin();
         let handle = &running.parts.handle;
         handle.monitor().set_process_hooks(running.background.process_hooks());
-        self.priority.inspect(|priority| handle.set_priority(*priority));
+        self.priority.inspect(|priority| handle.admin().set_priority(*priority));
         lock(&self.call_network.nodes).insert(self.address.clone(), (self.index, handle.clone()));
         self.running = Some(running);
         Ok(())
@@ -197,7 +197,7 @@ impl Node {
 
     /// Returns the node's identity as a sender, if it is running.
     pub(super) fn endpoint(&self) -> Option<Endpoint> {
-        let id = self.running.as_ref()?.parts.handle.inner.transport.id().clone();
+        let id = self.running.as_ref()?.parts.handle.network().local_node().id().clone();
         Some(Endpoint { id, index: self.index, boot_count: self.boot_count })
     }
 

@@ -1,5 +1,5 @@
 //! Runs one request of a session in the node simulation. `PolledRequest` does what
-//! `Handle::run_steps` does, but polls where that function blocks, because the simulation has only
+//! `Session::run_steps` does, but polls where that function blocks, because the simulation has only
 //! one thread.
 
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::common::memory::MemoryTimeout;
 use crate::engine::run::session_step::ResultBudget;
 use crate::engine::session::SessionStep;
-use crate::node::handle::HandleInner;
+use crate::node::handle::Handle;
 use crate::node::messages::ConsensusEvent;
 use crate::node::requests::{AnswerReceiver, ProposeError, ReadError};
 use crate::node::sessions::request::{SessionClient, SessionRequest};
@@ -67,9 +67,9 @@ impl PolledRequest {
 
     /// Advances the request as far as possible without blocking. Returns whether all steps are
     /// done.
-    pub(super) fn poll(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
-        let HandleInner { shared, readers, .. } = inner;
-        while self.poll_wait(inner)? {
+    pub(super) fn poll(&mut self, handle: &Handle) -> Result<bool, SessionError> {
+        let (shared, readers) = (&handle.channels().shared, handle.readers());
+        while self.poll_wait(handle)? {
             match self.session.advance(
                 &mut self.progress,
                 &mut self.request_state,
@@ -82,11 +82,14 @@ impl PolledRequest {
                 }
                 BatchWait::ReadIndex => {
                     let (reply, index) = oneshot::channel();
-                    inner.events.send(ConsensusEvent::Read { reply }).expect("it runs");
+                    handle.channels().events.send(ConsensusEvent::Read { reply }).expect("it runs");
                     self.wait = Some(Wait::ReadIndex(index));
                 }
                 BatchWait::Writer(session_request) => {
-                    match inner.send_session_request(&session_request, UndoTrimming::MayShorten) {
+                    match handle
+                        .sessions()
+                        .send_session_request(&session_request, UndoTrimming::MayShorten)
+                    {
                         Ok(answer) => self.wait = Some(Wait::Writer(session_request, answer)),
                         Err(error) => self.accept_answer(&session_request, Err(error))?,
                     }
@@ -97,7 +100,7 @@ impl PolledRequest {
     }
 
     /// Polls what the session is waiting for. Returns whether the wait is over.
-    fn poll_wait(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
+    fn poll_wait(&mut self, handle: &Handle) -> Result<bool, SessionError> {
         match self.wait.take() {
             None => {}
             Some(Wait::ReadIndex(index)) => match index.try_recv() {
@@ -105,7 +108,9 @@ impl PolledRequest {
                 Err(oneshot::TryRecvError::Empty) => self.wait = Some(Wait::ReadIndex(index)),
                 Err(_) => return Err(SessionError::Read(ReadError::NotLeader)),
             },
-            Some(Wait::Applied(index)) if inner.shared.writer.disk().applied.index < index => {
+            Some(Wait::Applied(index))
+                if handle.channels().shared.writer.disk().applied.index < index =>
+            {
                 self.wait = Some(Wait::Applied(index));
             }
             Some(Wait::Applied(_)) => self.request_state.is_fresh = true,

@@ -118,8 +118,7 @@ impl World {
         self.enter(request.at);
         let (node, random) = (&self.nodes[request.at], &mut self.transactions.random);
         let handle = &node.running.as_ref().expect("a kill ends its requests").parts.handle;
-        let polled =
-            if node.paused_until > self.now { Ok(false) } else { request.poll(&handle.inner) };
+        let polled = if node.paused_until > self.now { Ok(false) } else { request.poll(&handle) };
         let vanishes = random.chance(if matches!(polled, Ok(false)) { 1 } else { 8 });
         match polled {
             Ok(false) if vanishes => client.fail(&no_answer()),
@@ -127,9 +126,10 @@ impl World {
             Err(error) => client.fail(&error),
             Ok(true) => {
                 let PolledRequest { session, progress, entry, .. } = request;
-                client.key = (!session.is_portable()).then(|| handle.keep_session(session, None));
+                client.key =
+                    (!session.is_portable()).then(|| handle.sessions().keep(session, None));
                 client.record.is_on_lone_node |=
-                    !handle.inner.shared.consensus.replication.get().has_others;
+                    !handle.channels().shared.consensus.replication.get().has_others;
                 client.record.is_in_draft |= entry.is_some();
                 client.record.entry = entry.unwrap_or_default();
                 self.handle_results(client, &progress.done);
@@ -150,11 +150,11 @@ impl World {
         let at = *self.transactions.random.pick(&leaders)?;
         self.enter(at);
         let handle = &self.nodes[at].running.as_ref()?.parts.handle;
-        handle.limit_sessions(self.transactions.limits);
+        handle.sessions().limit(self.transactions.limits);
         let gone =
             || Session::lost(SessionContext::default(), lost(LOST, "this leader does not have it"));
         let session = match client.key {
-            Some(key) => handle.take_session(key, None).unwrap_or_else(gone),
+            Some(key) => handle.sessions().take(key, None).unwrap_or_else(gone),
             None => Session::new(SessionContext::default()),
         };
         let step = |(position, (_, sql)): (usize, &(Effect, String))| SessionStep {
@@ -169,12 +169,12 @@ impl World {
         Some(PolledRequest::new(at, session, steps))
     }
 
-    /// Whether a node passes the check at the start of `Handle::run_steps`.
+    /// Whether a node passes the check at the start of `Session::run_steps`.
     fn serves(&self, at: usize) -> bool {
         let Node { running: Some(running), paused_until, .. } = &self.nodes[at] else {
             return false;
         };
-        let shared = &running.parts.handle.inner.shared;
+        let shared = &running.parts.handle.channels().shared;
         *paused_until <= self.now
             && shared.consensus.is_leading()
             && shared.is_caught_up()

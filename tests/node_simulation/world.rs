@@ -161,7 +161,7 @@ impl World {
         let mut leads = false;
         for node in &self.nodes {
             let Some(running) = &node.running else { return false };
-            let shared = &running.parts.handle.inner.shared;
+            let shared = &running.parts.handle.channels().shared;
             let raft = shared.consensus.raft();
             let is_member = raft.membership.members.len() == self.nodes.len();
             let all_vote = raft.membership.members.values().all(|member| member.is_voter);
@@ -180,7 +180,7 @@ impl World {
     pub(super) fn describe(&self) -> String {
         let describe = |node: &Node| {
             let Some(running) = &node.running else { return "down".to_owned() };
-            let shared = &running.parts.handle.inner.shared;
+            let shared = &running.parts.handle.channels().shared;
             let raft = shared.consensus.raft();
             format!(
                 "{} term {} last {:?} commit {} applied {} voters {} of {} fault {:?}",
@@ -191,7 +191,11 @@ impl World {
                 shared.writer.disk().applied.index,
                 raft.membership.voters(),
                 raft.membership.members.len(),
-                running.parts.handle.fault().or_else(|| running.parts.handle.superseded())
+                running.parts.handle.health().fault().or_else(|| running
+                    .parts
+                    .handle
+                    .health()
+                    .superseded())
             )
         };
         let nodes: Vec<String> = self.nodes.iter().map(describe).collect();
@@ -308,7 +312,7 @@ impl World {
         let is_killed = now < self.plan.length
             && self.random.below(1_000_000) < self.plan.kills * self.plan.torn / 100;
         let kill_after = is_killed.then(|| self.random.between(1, 12));
-        let file = running.parts.handle.inner.readers.path();
+        let file = running.parts.handle.readers().path();
         let is_killed = self.nodes[at].writer_turn(kill_after);
         if !self.finds_peers {
             self.invariants.check(&self.nodes[at], &file);
@@ -325,7 +329,7 @@ impl World {
         self.transactions.cut_off(at);
         let endpoint = self.nodes[at].endpoint().expect("it runs");
         let running = self.nodes[at].running.as_mut().expect("it runs");
-        let healed = running.parts.handle.pages_healed();
+        let healed = running.parts.handle.repairs().pages_healed();
         for WaitingPeer { peer, is_append, .. } in std::mem::take(&mut running.waiting_peers) {
             let packet = Packet::Lost { is_append, is_snapshot: false, is_refused: true };
             self.reply(&endpoint, &peer, packet);
@@ -342,11 +346,11 @@ impl World {
             return;
         }
         let Some(running) = &self.nodes[leader].running else { return };
-        let inner = &running.parts.handle.inner;
-        if !inner.shared.consensus.is_leading() {
+        let handle = &running.parts.handle;
+        if !handle.channels().shared.consensus.is_leading() {
             return;
         }
-        let members = inner.shared.consensus.raft().membership.members;
+        let members = handle.channels().shared.consensus.raft().membership.members;
         for node in &self.nodes {
             let Some(other) = &node.running else { continue };
             let member = other.parts.consensus.own_member();
@@ -354,7 +358,11 @@ impl World {
             if members.get(&member.id).is_none_or(|listed| listed.node_id() != member.node_id()) {
                 let request = ChangeRequest::Join { member, cluster: None, may_replace: true };
                 let (reply, _) = oneshot::channel();
-                inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
+                handle
+                    .channels()
+                    .events
+                    .send(ConsensusEvent::Change { request, reply })
+                    .expect("it runs");
                 return;
             }
         }

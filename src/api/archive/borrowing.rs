@@ -125,7 +125,7 @@ pub(super) fn extend_undo_log(
                 oldest_state(&api.node).filter(|point| !point.reaches(moment))
                 && !is_gone()
             {
-                let adopted = api.node.import_undo_log(&mut segment_reader(
+                let adopted = api.node.time_travel().import_undo_log(&mut segment_reader(
                     api,
                     &lender,
                     local_oldest.entry,
@@ -146,7 +146,7 @@ pub(super) fn extend_undo_log(
 }
 
 fn oldest_state(node: &Handle) -> Option<Point> {
-    node.oldest_undo_point().map(Point::from)
+    node.time_travel().oldest_undo_point().map(Point::from)
 }
 
 /// Returns a reader that downloads the lender's undo segment ending at the entry `up_to`, one slice
@@ -161,7 +161,7 @@ fn segment_reader<'a>(
         up_to,
         offset: 0,
         bytes_max: Some(memory::scaled(SLICE_BYTES)),
-        member: api.node.cluster().id.clone(),
+        member: api.node.raft().cluster().id.clone(),
         ticket: ticket.to_owned(),
     };
     let mut slice = Cursor::new(Vec::new());
@@ -196,7 +196,7 @@ pub(in crate::api) fn answer_undo_log_call(
         let obstacles = match request["archived"].as_u64() {
             Some(archived) if has_forgotten && entry > 0 => {
                 temp_db.clear();
-                node.erase_files(archived)
+                node.erasing().erase_files(archived)
             }
             _ => vec![Obstacle::Behind],
         };
@@ -222,7 +222,8 @@ fn lend(request: &SliceRequest, node: &Handle, tickets: &MemberTickets) -> Resul
         return Err("no member confirms that it has asked".to_owned());
     }
     let bytes_max = request.bytes_max.unwrap_or(SLICE_BYTES).min(memory::scaled(SLICE_BYTES));
-    node.export_undo_log(request.up_to, request.offset, bytes_max)
+    node.time_travel()
+        .export_undo_log(request.up_to, request.offset, bytes_max)
         .map_err(|error| error.to_string())
 }
 

@@ -55,15 +55,16 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let archive = backups.map(|backups| source::cluster_archive(call, backups, &Stop::default()));
     // An unreachable backup target must not prevent listing the writes in the undo log.
-    let (archive, archive_error) = match (archive.transpose(), call.node.oldest_undo_point()) {
-        (Ok(None), None) if !call.node.undo_log().limits().is_on() => {
-            return Err(ApiError::Text(409, NO_UNDO_LOG.to_owned()).into());
-        }
-        (Err(error @ ArchiveError::Locked(_)), _) => (None, Some(error)),
-        (Err(error), None) => return Err(error.into()),
-        (Ok(archive), _) => (archive, None),
-        (Err(error), Some(_)) => (None, Some(error)),
-    };
+    let (archive, archive_error) =
+        match (archive.transpose(), call.node.time_travel().oldest_undo_point()) {
+            (Ok(None), None) if !call.node.time_travel().undo_log().limits().is_on() => {
+                return Err(ApiError::Text(409, NO_UNDO_LOG.to_owned()).into());
+            }
+            (Err(error @ ArchiveError::Locked(_)), _) => (None, Some(error)),
+            (Err(error), None) => return Err(error.into()),
+            (Ok(archive), _) => (archive, None),
+            (Err(error), Some(_)) => (None, Some(error)),
+        };
     let mut page =
         ChangesPage { search_words: call.params.grep.to_lowercase(), ..ChangesPage::default() };
     let mut last = if call.params.index == 0 { u64::MAX } else { call.params.index };
@@ -93,11 +94,13 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
             Err(ArchiveError::Locked(_)) => {
                 locked = Some(LockedEntries { entry: last, why: ARCHIVE_ENCRYPTED.to_owned() });
             }
-            Err(error) if call.node.oldest_undo_point().is_some() => gaps.push(error.to_string()),
+            Err(error) if call.node.time_travel().oldest_undo_point().is_some() => {
+                gaps.push(error.to_string())
+            }
             read => read?,
         }
     }
-    let local = call.node.oldest_undo_point().map(Point::from);
+    let local = call.node.time_travel().oldest_undo_point().map(Point::from);
     let oldest = archive.iter().map(Archive::first).chain(local).min_by_key(|point| point.entry);
     let timelines = backups.map_or_default(BackupHandle::timelines);
     let response = ArchiveAnswer {
@@ -107,7 +110,7 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         gaps,
         oldest,
         local_oldest: local,
-        last_load: call.node.last_load(),
+        last_load: call.node.database().last_load(),
         timeline: timelines.first().cloned(),
         timelines,
         locked,
@@ -181,7 +184,7 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
     ensure_current(call)?;
     let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (changes, next, has_more) = source::history_page(call.api, last)?;
-    let clock = || call.node.time_travel().and_then(|past| past.clock_record()).ok();
+    let clock = || call.node.time_travel().open().and_then(|past| past.clock_record()).ok();
     let page = HistoryAnswer {
         changes,
         next,
@@ -190,13 +193,13 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
         clock: call.has(QueryFlag::Clock).then(clock),
         lineage: call.has(QueryFlag::Lineage).then(|| cluster_origin(call.node)),
     };
-    Ok(call.served(reply::with_unapplied(call.json(&json!(page)), call.node.unapplied())))
+    Ok(call.served(reply::with_unapplied(call.json(&json!(page)), call.node.raft().unapplied())))
 }
 
 /// Returns this cluster's name, and that of another cluster from which its database was restored,
 /// if any.
 fn cluster_origin(node: &Handle) -> ClusterOrigin {
-    let (cluster, (_, lineage)) = (node.cluster_name(), node.lineage());
+    let (cluster, (_, lineage)) = (node.raft().cluster_name(), node.database().lineage());
     let mut sources = lineage.ancestors.iter().filter_map(Ancestor::as_source);
     let restored_from = sources.find(|(name, _)| *name != cluster).map(|(name, _)| name.to_owned());
     ClusterOrigin { cluster, restored_from, is_new: StoredSettings::are_wanted_by(node) }
@@ -212,16 +215,18 @@ fn cluster_origin(node: &Handle) -> ClusterOrigin {
 /// Returns `Ok` if this node should serve the requested page of history itself. `Err` holds the
 /// page as returned by the leader.
 fn ensure_current(call: &mut RouteCall<'_, '_>) -> Result<(), Reply> {
-    let (_, applied) = call.node.progress();
+    let (_, applied) = call.node.raft().progress();
     if (1..=applied).contains(&call.params.index) || call.has(QueryFlag::NoLeader) {
         return Ok(());
     }
     // A new leader may not have applied the latest writes yet, and an old leader may have been
     // replaced without knowing it.
-    if call.node.is_leader() && call.node.await_leader(Level::Linearizable, CONFIRM_MAX).is_ok() {
+    if call.node.raft().is_leader()
+        && call.node.leadership().await_leader(Level::Linearizable, CONFIRM_MAX).is_ok()
+    {
         return Ok(());
     }
-    if !call.node.has_leader() {
+    if !call.node.raft().has_leader() {
         return Ok(());
     }
     let mut params = Params::default();

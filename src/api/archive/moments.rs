@@ -72,7 +72,7 @@ pub(in crate::api) fn open_or_forward(
     if node == AnsweredBy::ThisNode {
         match open_locally(call) {
             Err(ApiError::NotLeader)
-                if call.node.has_leader() || call.params.origin == RequestOrigin::Node => {}
+                if call.node.raft().has_leader() || call.params.origin == RequestOrigin::Node => {}
             Err(ApiError::NotLeader) => return Err(reply::text(503, NEEDS_LEADER)),
             opened => return opened.map_err(|error| refused(call, error)),
         }

@@ -119,7 +119,7 @@ fn build_response(
         Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error)))) => {
             return Err(match error {
                 DiffError::Output(error) => {
-                    temp_db::write_failed(call.node.space(), call.node.folder())(error)
+                    temp_db::write_failed(call.node.disk().space(), call.node.folder())(error)
                 }
                 error => ApiError::Text(500, format!("cannot rehearse the revert: {error}")),
             });
@@ -162,7 +162,9 @@ fn run(
     let rehearse = |temp_space: &Room| -> NodeResult<_> {
         let (dir, reserve) = (temp_space.folder.clone(), temp_space.reserve);
         let mut source = match source_of_state {
-            StateSource::Local(past) => RevertSource::local(past, call.node.clone(), dir),
+            StateSource::Local(past) => {
+                RevertSource::local(past, call.node.time_travel().clone(), dir)
+            }
             StateSource::Archive(archive) => {
                 RevertSource::archive(archive.leaving(reserve, &temp_space.source))
             }
@@ -276,7 +278,7 @@ fn find_target(
 fn newest_commands(call: &RouteCall<'_, '_>) -> NodeResult<NewestCommands> {
     // A new leader may not have applied the latest writes yet.
     let wait_max = call.api.settings.apply_timeout;
-    call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)?;
+    call.node.leadership().await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)?;
     last_write(call).find(|last| source::history_page(call.api, last))
 }
 
@@ -340,17 +342,19 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     type Error = ApiError;
 
     fn page(&mut self, last: u64) -> Result<HistoryPage, ApiError> {
-        self.call.node.history_page(last).map_err(ApiError::NotDone)
+        self.call.node.history().page(last).map_err(ApiError::NotDone)
     }
 
     fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<TempCopy, ApiError> {
         archive.locate_confirmed(Moment::Before(entry + 1), |_, _| false)?;
         let dir = self.temp_path()?;
-        fs::create_dir(&dir)
-            .map_err(temp_db::write_failed(self.call.node.space(), self.call.node.folder()))?;
+        fs::create_dir(&dir).map_err(temp_db::write_failed(
+            self.call.node.disk().space(),
+            self.call.node.folder(),
+        ))?;
         let (_, file) = archive.build_checked(entry, &dir, &mut drop).map_err(|error| {
             error.with_space_advice(
-                self.call.node.space(),
+                self.call.node.disk().space(),
                 self.call.node.folder(),
                 source::REBUILD_ELSEWHERE,
             )
@@ -360,13 +364,13 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     }
 
     fn copy_live(&mut self) -> Result<TempCopy, ApiError> {
-        let mut live = self.call.node.backup(&Format::Binary, false)?;
+        let mut live = self.call.node.backups().backup(&Format::Binary, false)?;
         self.bytes = live.length.unwrap_or(0);
         let copy = self.temp_path()?;
         let copied = File::create(&copy).and_then(|mut file| io::copy(&mut live.source, &mut file));
         copied
             .map(|_| TempCopy::File(copy))
-            .map_err(temp_db::write_failed(self.call.node.space(), self.call.node.folder()))
+            .map_err(temp_db::write_failed(self.call.node.disk().space(), self.call.node.folder()))
     }
 
     fn temp_path(&mut self) -> Result<PathBuf, ApiError> {
@@ -374,7 +378,7 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         let free = os::free_bytes(dir).map_err(temp_db::failed)?;
         if free < reserve.saturating_add(self.bytes) {
             return Err(temp_db::no_space(
-                self.call.node.space(),
+                self.call.node.disk().space(),
                 self.call.node.folder(),
                 *reserve,
             ));
@@ -394,7 +398,7 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
 
     fn hold_writes(&mut self) -> NodeResult<()> {
         if self.write_hold.is_none() {
-            let hold = self.call.node.hold_writes(self.call.params.timeout());
+            let hold = self.call.node.write_holds().begin(self.call.params.timeout());
             self.write_hold = Some(hold.map_err(ApiError::from)?);
         }
         Ok(())
@@ -413,7 +417,14 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         let mut script = file.reader().chain(streams::from_fn(|_| file.set_length(0).map(|()| 0)));
         let options = WriteOptions { passes_hold: true, ..upload_options(self.call) };
         let wait_max = api.settings.apply_timeout;
-        let answer = node.load_from(&mut script, Accept::FileOrText, wait_max, None, &options);
+        let answer = node.loads().load_from(
+            node.request(),
+            &mut script,
+            Accept::FileOrText,
+            wait_max,
+            None,
+            &options,
+        );
         let answer = answer.map_err(ApiError::from)?;
         if let Some(StatementResult::Failed(error)) =
             answer.outcomes.first().map(|outcome| &outcome.result)

@@ -117,7 +117,7 @@ pub(super) fn archives<'a>(call: &RouteCall<'a, '_>) -> Option<&'a BackupHandle>
 
 /// Returns the name of the timeline (the sequence of log entries) that the undo log belongs to.
 pub(in crate::api) fn local_timeline(api: &Api) -> String {
-    api.node.cluster_name()
+    api.node.raft().cluster_name()
 }
 
 /// Finds the source that covers `moment`, for a caller that needs several states from it.
@@ -164,7 +164,7 @@ pub(in crate::api) fn open(
 
 /// Opens the database that `/backups/fetch` has returned `ticket` for.
 pub(super) fn open_fetched(call: &RouteCall<'_, '_>, ticket: &str) -> Result<OpenState, ApiError> {
-    if !call.node.is_leader() {
+    if !call.node.raft().is_leader() {
         return Err(ApiError::NotLeader);
     }
     let mut guard = call.api.temp_db.lock(call.params.timeout())?;
@@ -174,17 +174,17 @@ pub(super) fn open_fetched(call: &RouteCall<'_, '_>, ticket: &str) -> Result<Ope
     Ok(OpenState::rebuilt(state, guard))
 }
 
-/// Like `Handle::history_page`, but a leader that reaches the end of its undo log continues with
+/// Like `History::page`, but a leader that reaches the end of its undo log continues with
 /// records copied from a member whose log reaches further back.
 pub(in crate::api) fn history_page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
-    let read = || api.node.history_page(last).map_err(ApiError::InResults);
+    let read = || api.node.history().page(last).map_err(ApiError::InResults);
     let page @ (_, next, has_more) = read()?;
-    if has_more || next == 0 || !api.node.is_leader() {
+    if has_more || next == 0 || !api.node.raft().is_leader() {
         return Ok(page);
     }
-    let before = api.node.oldest_undo_point();
+    let before = api.node.time_travel().oldest_undo_point();
     borrowing::extend_undo_log(api, Moment::Before(next), &|| false);
-    if api.node.oldest_undo_point() == before { Ok(page) } else { read() }
+    if api.node.time_travel().oldest_undo_point() == before { Ok(page) } else { read() }
 }
 
 /// The source that `plan` has chosen.
@@ -206,9 +206,9 @@ fn plan<'a>(
             "there is no such entry: entries are numbered from 1".to_owned(),
         ));
     }
-    let leadership = if call.node.is_leader() {
+    let leadership = if call.node.raft().is_leader() {
         let wait_max = call.api.settings.apply_timeout;
-        call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)
+        call.node.leadership().await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)
     } else {
         Err(ApiError::NotLeader)
     };
@@ -231,7 +231,7 @@ fn plan<'a>(
             backups.check_no_fork(call.node, local.point, time)?;
         }
         let lookup = lookup.map_err(|error| match error {
-            UndoError::Off if call.node.undo_log().limits().is_on() => {
+            UndoError::Off if call.node.time_travel().undo_log().limits().is_on() => {
                 ApiError::Text(409, UNDO_LOG_EMPTY.to_owned())
             }
             error => undo_error_to_api(error, &peers),
@@ -257,10 +257,15 @@ fn plan<'a>(
 fn look_up(api: &Api, moment: Moment) -> Result<LocalMoment, UndoError> {
     let lookup = look_up_once(api, moment);
     if matches!(lookup, Err(UndoError::Damaged(_))) {
-        let rest =
-            || api.node.time_travel().and_then(|undo_log| undo_log.state(undo_log.oldest().entry));
+        let rest = || {
+            api.node
+                .time_travel()
+                .open()
+                .and_then(|undo_log| undo_log.state(undo_log.oldest().entry))
+        };
         let mut checked = None;
-        while let oldest @ Some(_) = api.node.oldest_undo_point().map(|point| point.entry)
+        while let oldest @ Some(_) =
+            api.node.time_travel().oldest_undo_point().map(|point| point.entry)
             && oldest > checked
             && matches!(rest(), Err(UndoError::Damaged(_)))
         {
@@ -271,7 +276,7 @@ fn look_up(api: &Api, moment: Moment) -> Result<LocalMoment, UndoError> {
 }
 
 fn look_up_once(api: &Api, moment: Moment) -> Result<LocalMoment, UndoError> {
-    let undo_log = api.node.time_travel()?;
+    let undo_log = api.node.time_travel().open()?;
     let point = match moment {
         Moment::Latest => undo_log.newest(),
         Moment::At(time) => undo_log.locate(time)?,
@@ -320,7 +325,10 @@ pub(super) fn await_archives(call: &RouteCall<'_, '_>, backups: &BackupHandle) {
     const OPENING_WAIT_MAX: Duration = Duration::from_secs(10);
     const POLL_EVERY: Duration = Duration::from_millis(20);
     let began = os::now();
-    while call.node.is_leader() && backups.is_opening() && os::since(began) < OPENING_WAIT_MAX {
+    while call.node.raft().is_leader()
+        && backups.is_opening()
+        && os::since(began) < OPENING_WAIT_MAX
+    {
         std::thread::sleep(POLL_EVERY);
     }
 }
@@ -332,7 +340,8 @@ pub(super) fn cluster_archive(
     backups: &BackupHandle,
     stop: &Stop,
 ) -> Result<Archive, ArchiveError> {
-    let (archive, disk) = (backups.archive_of(&backups.own_timeline()?, stop)?, call.node.disk());
+    let (archive, disk) =
+        (backups.archive_of(&backups.own_timeline()?, stop)?, call.node.disk().status());
     // The download cache must not use up the free space that writes need.
     if disk.free_bytes / 2 < disk.free_bytes_min {
         return Ok(archive);
@@ -415,7 +424,7 @@ fn find_or_build(
 pub(in crate::api) fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
     let (mut last, mut is_in_log) = (u64::MAX, true);
     while is_in_log && last > entry {
-        let Ok((changes, next, has_more)) = api.node.history_page(last) else { return false };
+        let Ok((changes, next, has_more)) = api.node.history().page(last) else { return false };
         if changes.iter().any(|change| history::is_between(change, entry, time)) {
             return false;
         }

@@ -118,7 +118,7 @@ pub(in crate::api) fn load_state(
         fetched.protect(call)?;
         (fetched.name.clone(), Some(fetched.ancestry.clone()))
     } else {
-        (point.state_name(None), call.node.sources_at(point.entry))
+        (point.state_name(None), call.node.history().sources_at(point.entry))
     };
     call.log_field("state_after", point);
     let pages = Snapshot::open_immutable(&database.path, point.entry)
@@ -135,7 +135,8 @@ pub(in crate::api) fn load_state(
         Ok(count)
     };
     let wait_max = call.api.settings.apply_timeout;
-    let answer = call.node.load_from(
+    let answer = call.node.loads().load_from(
+        call.node.request(),
         &mut streams::from_fn(read),
         Accept::File,
         wait_max,
@@ -162,12 +163,12 @@ fn check_state_tag(call: &RouteCall<'_, '_>, state: &OpenState) -> Result<(), Ap
 /// Returns a tag that changes whenever a loaded file replaces the live database.
 fn live_tag(api: &Api) -> Result<String, ApiError> {
     // A leader that has lost writes refuses reads until a load succeeds, which changes the tag.
-    if api.node.rollback().is_some() {
+    if api.node.health().rollback().is_some() {
         return Ok("rolled-back".to_owned());
     }
-    let file = api.node.loaded_file(api.settings.apply_timeout)?;
+    let file = api.node.previous().loaded_file(api.settings.apply_timeout)?;
     // The node id is included because each node numbers its files independently.
-    let name = format!("{} {}", api.node.cluster().id, file.display());
+    let name = format!("{} {}", api.node.raft().cluster().id, file.display());
     Ok(format!("{:x}", crc32c::crc32c(name.as_bytes())))
 }
 

@@ -90,9 +90,9 @@ fn begin(call: &RouteCall<'_, '_>, ticket: &str) -> Result<(), ApiError> {
     // The lease outlives this request, so it is a separate item of running work.
     let (request, user) = (running::current(), call.api.verified_user(call.request));
     let client = WorkClient { user, ..WorkClient::default() };
-    let listed = call.node.running().begin(WorkKind::Revert, client);
+    let listed = call.node.work().running().begin(WorkKind::Revert, client);
     "waiting for the client's script".clone_into(&mut listed.facts().detail);
-    let (work, hold) = (Arc::clone(&listed), call.node.hold_writes(call.params.timeout()));
+    let (work, hold) = (Arc::clone(&listed), call.node.write_holds().begin(call.params.timeout()));
     running::set_current(request);
     let held = Arc::new(HeldWrites { _hold: hold?, _listed: listed, _temp_guard: temp_guard });
     let (slot, watched) = (Arc::downgrade(&call.api.hold_lease), Arc::downgrade(&held));

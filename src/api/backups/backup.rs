@@ -78,29 +78,33 @@ pub(in crate::api) fn serve(
     local_handler: &dyn Fn(&mut RouteCall<'_, '_>) -> RouteResult,
 ) -> RouteResult {
     if call.has(QueryFlag::NoLeader) {
-        if call.params.freshness.is_some_and(|freshness| call.node.is_fresh(freshness).is_err()) {
+        if call
+            .params
+            .freshness
+            .is_some_and(|freshness| call.node.reads().is_fresh(freshness).is_err())
+        {
             return Ok(reply::text(503, STALE));
         }
     } else {
         call.forward_unless_leader(body, ForwardKind::Backup)?;
     }
-    call.node.await_replay(call.api.settings.apply_timeout);
-    let behind = call.node.unapplied_since_start();
+    call.node.raft().await_replay(call.api.settings.apply_timeout);
+    let behind = call.node.raft().unapplied_since_start();
     if behind > 0 && !call.has(QueryFlag::Incomplete) {
-        return Ok(reply::text(503, &unapplied_message(behind, call.node.has_leader())));
+        return Ok(reply::text(503, &unapplied_message(behind, call.node.raft().has_leader())));
     }
     if !call.has(QueryFlag::NoLeader) && !call.has(QueryFlag::Incomplete) {
-        match call.node.await_acknowledged(call.params.timeout()) {
+        match call.node.leadership().await_acknowledged(call.params.timeout()) {
             // This node has just learned that it was replaced, for example while it was paused.
             Err(ReadError::NotLeader) => {
                 call.admission = None;
                 call.forward_unless_leader(body, ForwardKind::Backup)?;
-                call.node.await_acknowledged(call.params.timeout())?;
+                call.node.leadership().await_acknowledged(call.params.timeout())?;
             }
             confirmed => confirmed?,
         }
     }
-    let unapplied = call.node.unapplied().max(call.node.unapplied_inherited());
+    let unapplied = call.node.raft().unapplied().max(call.node.raft().unapplied_inherited());
     Ok(reply::with_unapplied(call.run(local_handler), unapplied))
 }
 
@@ -113,12 +117,13 @@ fn serve_locally(
     let compress = call.has(QueryFlag::Compress);
     check_preconditions(call, earlier, format)?;
     let backup = if call.request.method == Method::Head {
-        let BackupHead { id, tag, length } = call.node.backup_head_of(earlier, format, compress)?;
+        let BackupHead { id, tag, length } =
+            call.node.backups().backup_head_of(earlier, format, compress)?;
         Backup { id, tag, length, source: Box::new(std::io::empty()) }
     } else if let Some(response) = range_reply(call, earlier, format) {
         return Ok(response);
     } else {
-        let backup = call.node.backup_of(earlier, format, compress)?;
+        let backup = call.node.backups().backup_of(earlier, format, compress)?;
         // A backup of a historical state does not protect the current data, so it is not counted.
         if earlier.is_none() {
             call.api.process.record_backup();
@@ -138,7 +143,8 @@ pub(super) fn check_preconditions(
     if call.request.header("If-Match").or(call.request.header("If-None-Match")).is_none() {
         return Ok(());
     }
-    let head = call.node.backup_head_of(earlier, format, call.has(QueryFlag::Compress))?;
+    let head =
+        call.node.backups().backup_head_of(earlier, format, call.has(QueryFlag::Compress))?;
     Ok(failed_precondition(call, &head).map_or(Ok(()), Err)?)
 }
 
@@ -170,9 +176,9 @@ pub(super) fn backup_reply(call: &RouteCall<'_, '_>, backup: Backup, format: &Fo
     let lineage = if call.params.fetched.is_some() {
         lineage::Lineage::default()
     } else if call.params.has_moment() {
-        call.node.sources_at(id.index).unwrap_or_default().for_header()
+        call.node.history().sources_at(id.index).unwrap_or_default().for_header()
     } else {
-        call.node.lineage().1.for_header()
+        call.node.database().lineage().1.for_header()
     };
     if lineage.is_empty() {
         return call.served(reply);
@@ -268,7 +274,7 @@ fn range_reply(
     if call.request.header("If-Range").or(call.request.header("If-Match")).is_none() {
         return refuse(428, RANGE_WITHOUT_ETAG);
     }
-    let rest = match call.node.backup_rest_of(earlier, journal, range.first) {
+    let rest = match call.node.backups().backup_rest_of(earlier, journal, range.first) {
         Ok(Some(rest)) => rest,
         Ok(None) => return refuse(412, RANGE_BEFORE_FIRST_WRITE),
         Err(error) => return Some(call.fail(error.into())),

@@ -29,7 +29,6 @@ use crate::common::{memory, os};
 use crate::engine::export::delta::{self, Checksums, Patched};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::write::mirror::MirrorPosition;
-use crate::engine::write::mirror_steps::MirrorSteps;
 use crate::node::{Accept, Backup, Format, Level, LoadError};
 
 const UNSUPPORTED_FORMAT: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
@@ -52,7 +51,7 @@ pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
         backup::check_preconditions(call, None, &format)?;
         // Start the backup first, so that the limit on concurrent backups also bounds the memory
         // used for checksums.
-        let new = call.node.backup(&format, false)?;
+        let new = call.node.backups().backup(&format, false)?;
         let old = Checksums::read(&mut call.request.body).map_err(|error| {
             let remedy = "use \"quorlite backup --delta FILE\"";
             reply::text(400, &format!("the body is not a list of checksums: {error}; {remedy}"))
@@ -71,7 +70,7 @@ pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
 /// Returns the checksums of the current database.
 pub(in crate::api) fn checksums(call: &mut RouteCall<'_, '_>) -> RouteResult {
     backup::serve(call, ForwardBody::AsSent(&[]), &|call| {
-        let old = call.node.backup(&Format::Binary, false)?;
+        let old = call.node.backups().backup(&Format::Binary, false)?;
         let length = backup::known_length(&old);
         let source = Box::new(delta::checksums(old.source, length));
         let length = Some(delta::checksums_bytes(length));
@@ -97,8 +96,8 @@ fn with_weak_etag(mut reply: Reply) -> Reply {
 pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
-    call.api.pending_restore.protect_load(call.params, &call.api.node, &call.api.all_users)?;
-    let old = call.node.backup(&Format::Binary, false)?.source;
+    call.api.pending_restore.protect_load(call.params, call.node, &call.api.all_users)?;
+    let old = call.node.backups().backup(&Format::Binary, false)?.source;
     let (origin, options) = (load::origin(call), upload_options(call));
     let wait_max = call.api.settings.apply_timeout;
     let mut new = Patched::new(old, &mut call.request.body).map_err(|error| {
@@ -106,7 +105,14 @@ pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
             format!("the body is not a delta: {error}; use \"quorlite restore --delta FILE\"");
         reply::text(400, &text)
     })?;
-    match call.node.load_from(&mut new, Accept::File, wait_max, origin, &options) {
+    match call.node.loads().load_from(
+        call.node.request(),
+        &mut new,
+        Accept::File,
+        wait_max,
+        origin,
+        &options,
+    ) {
         Ok(answer) => Ok(load::load_reply(call, &answer, started)),
         Err(LoadError::Upload(error)) if new.is_misfit() => {
             let text = format!(
@@ -135,14 +141,14 @@ fn format(params: &Params) -> Option<Format> {
 pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
     backup::serve(call, ForwardBody::Unread, &|call| {
         // A new leader that has not applied all entries yet would appear to have lost them.
-        call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
-        let (new, position) = MirrorSteps::first_backup(call.node)?;
+        call.node.leadership().await_leader(Level::Weak, call.params.timeout() / 2)?;
+        let (new, position) = call.node.mirrors().first_backup()?;
         let old =
             Checksums::read(&mut call.request.body).map_err(|_| reply::text(400, NO_POSITION))?;
         let length = backup::known_length(&new);
         let source =
             Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
-        let lineage = call.node.lineage().1.for_header();
+        let lineage = call.node.database().lineage().1.for_header();
         Ok(with_lineage(reply::stream(None, Box::new(source)), &lineage))
     })
 }
@@ -158,27 +164,28 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let deadline = os::now() + call.params.watch.unwrap_or_default().min(WAIT_MAX);
         // A new leader may not yet have applied entries that the mirror received from the previous
         // leader.
-        call.node.await_leader(Level::Weak, call.params.timeout() / 2)?;
+        call.node.leadership().await_leader(Level::Weak, call.params.timeout() / 2)?;
         // From here on the request only waits, and can continue to do so at the next leader, so a
         // leadership transfer need not wait for it.
         call.admission = None;
         loop {
             let (seen, remaining) =
-                (call.node.read_version(), deadline.saturating_duration_since(os::now()));
-            let Some(steps) = MirrorSteps::after(call.node, from) else {
+                (call.node.reads().read_version(), deadline.saturating_duration_since(os::now()));
+            let Some(steps) = call.node.mirrors().steps_after(from) else {
                 return Ok(reply::text(412, "the log does not lead from there to the database"));
             };
             if steps.has_changes || remaining.is_zero() {
                 let held = memory::work().record(steps.memory_bytes);
                 let reply = reply::holding(reply::stream(Some(steps.length), steps.source), held);
-                let term_ranges = Vec::from_iter(call.node.lineage().1.term_ranges.pop());
+                let term_ranges =
+                    Vec::from_iter(call.node.database().lineage().1.term_ranges.pop());
                 return Ok(with_lineage(reply, &Lineage { term_ranges, ..Lineage::default() }));
             }
             drop(steps);
-            call.node.await_change(seen, remaining)?;
+            call.node.reads().await_change(seen, remaining)?;
             // The user may have lost the permission during the wait.
             call.api.authorize(call.request, Needed::All(&[Permission::Backup]))?;
-            if !call.node.is_leader() {
+            if !call.node.raft().is_leader() {
                 return Ok(call.not_leader());
             }
         }

@@ -75,7 +75,7 @@ pub(in crate::api) fn fetch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let selection = request.selection()?;
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Backup)?;
     // A new leader that has not applied all entries yet would appear to be a new cluster.
-    call.node.await_acknowledged(call.params.timeout())?;
+    call.node.leadership().await_acknowledged(call.params.timeout())?;
     let (backups, stop) = (call.api.backups().ok_or_else(|| no_target(call))?, Stop::default());
     let identities = request.identity.as_deref().map(Identities::from_text).transpose();
     let identities = identities.map_err(|error| reply::text(400, &error.to_string()))?;
@@ -84,7 +84,11 @@ pub(in crate::api) fn fetch(call: &mut RouteCall<'_, '_>) -> RouteResult {
         ArchiveError::Locked(_) if identities.is_some() => ApiError::Text(LOCKED, WRONG_KEY.into()),
         ArchiveError::Locked(_) => ApiError::Text(LOCKED, NEEDS_KEY.into()),
         error => error
-            .with_space_advice(call.node.space(), call.node.folder(), source::REBUILD_ELSEWHERE)
+            .with_space_advice(
+                call.node.disk().space(),
+                call.node.folder(),
+                source::REBUILD_ELSEWHERE,
+            )
             .into(),
     };
     let api = call.api;

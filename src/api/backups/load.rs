@@ -78,7 +78,7 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if start.is_empty() {
         return Ok(refusal(call, NOTHING_LOADED));
     }
-    call.api.pending_restore.protect_load(call.params, &call.api.node, &call.api.all_users)?;
+    call.api.pending_restore.protect_load(call.params, call.node, &call.api.all_users)?;
     let hold = call.params.hold.as_deref();
     let _held = hold.map(|ticket| write_hold::for_script(call, ticket)).transpose()?;
     let answer = if replaces && dump::classify(&start)? == Kind::Script {
@@ -108,7 +108,14 @@ fn load_dump(call: &mut RouteCall<'_, '_>, start: &[u8]) -> Result<Answer, ApiEr
     // A dump may hold only some tables, so it descends from no state.
     let (origin, wait_max) = (Lineage::default(), call.api.settings.apply_timeout);
     let origin = call.api.backups().map(|_| &origin);
-    Ok(call.node.load_from(&mut file, Accept::File, wait_max, origin, &upload_options(call))?)
+    Ok(call.node.loads().load_from(
+        call.node.request(),
+        &mut file,
+        Accept::File,
+        wait_max,
+        origin,
+        &upload_options(call),
+    )?)
 }
 
 /// Builds the response to an upload that was not run.
@@ -164,7 +171,7 @@ fn has_break(bytes: &[u8]) -> bool {
 /// whether its previous cluster enforced them.
 fn with_foreign_key_warning(call: &RouteCall<'_, '_>, reply: Reply) -> Reply {
     // A script with `keep_past` only reverts rows of this cluster, so it needs no warning.
-    if !call.has(QueryFlag::KeepUndoLog) && call.node.ignores_foreign_keys() {
+    if !call.has(QueryFlag::KeepUndoLog) && call.node.foreign_keys().are_ignored() {
         reply.with(WARNING_HEADER, FOREIGN_KEYS_ARE_OFF)
     } else {
         reply
@@ -173,10 +180,10 @@ fn with_foreign_key_warning(call: &RouteCall<'_, '_>, reply: Reply) -> Reply {
 
 /// Replaces the database of a single-node cluster.
 pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    if !call.node.is_leader() {
+    if !call.node.raft().is_leader() {
         return Ok(reply::text(503, "not leader"));
     }
-    if call.node.cluster().members.len() > 1 {
+    if call.node.raft().cluster().members.len() > 1 {
         return Ok(reply::text(503, "not single-node"));
     }
     let start = peek(call.request, PEEK_BYTES as u64)?;
@@ -187,7 +194,7 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !may_be_file(&start) && !is_encrypted(&start) {
         return Ok(reply::text(400, "invalid SQLite data"));
     }
-    call.api.pending_restore.protect_load(call.params, &call.api.node, &call.api.all_users)?;
+    call.api.pending_restore.protect_load(call.params, call.node, &call.api.all_users)?;
     let answer = match load_upload(call, &start, Accept::File) {
         Err(LoadError::Propose(ProposeError::NotLeader)) => {
             return Ok(reply::text(503, "not leader"));
@@ -246,7 +253,14 @@ fn transfer(
         lacks_break |= needs_break && count == 0 && !buffer.is_empty();
         if lacks_break { Err(io::ErrorKind::InvalidInput.into()) } else { Ok(count) }
     });
-    let answer = call.node.load_from(&mut upload, accept, wait_max, origin, &options);
+    let answer = call.node.loads().load_from(
+        call.node.request(),
+        &mut upload,
+        accept,
+        wait_max,
+        origin,
+        &options,
+    );
     if lacks_break {
         return Err(LoadError::Upload(NO_LINE_BREAK.to_owned()));
     }

@@ -71,7 +71,7 @@ impl FetchedOrigin {
         }
         if !effect.changes.is_empty() {
             let settings = foreign.for_this_cluster(call);
-            settings.apply::<ApiError>(&call.author(), &call.api.node, &call.api.all_users)?;
+            settings.apply::<ApiError>(&call.author(), call.node, &call.api.all_users)?;
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ impl ForeignSettings {
     }
 
     pub(super) fn effect(&self, call: &RouteCall<'_, '_>) -> Result<SettingsEffect, ApiError> {
-        let (node, users) = (&call.api.node, &call.api.all_users);
+        let (node, users) = (call.node, &call.api.all_users);
         let mut state = ClusterState::clone(&node.cluster_state().get());
         let mut effect = SettingsEffect::default();
         if StoredSettings::are_wanted_by(node) {

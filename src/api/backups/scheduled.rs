@@ -32,18 +32,21 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let no_target_reply = || no_target(call);
     let backups = call.api.backups().ok_or_else(no_target_reply)?;
-    let keep_waiting = || call.node.is_leader() && !call.request.client.is_gone();
+    let keep_waiting = || call.node.raft().is_leader() && !call.request.client.is_gone();
     let (is_empty, response) = if call.request.method == Method::Post {
         // Without this wait, an outdated database could be reported as unchanged since its last
         // backup.
-        call.node.await_acknowledged(call.params.timeout())?;
+        call.node.leadership().await_acknowledged(call.params.timeout())?;
         let taken = backups.take_now(&keep_waiting);
         (taken.targets.is_empty(), call.json(&json!(taken)))
     } else {
         let listed = backups.inventory(call.node, || {
             // A new leader that has not applied all entries yet would appear to have lost them.
-            call.node.await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
-            DataVersion::from_tag(&call.node.content_tag(), &call.node.lineage().1)
+            call.node.leadership().await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
+            DataVersion::from_tag(
+                &call.node.backups().content_tag(),
+                &call.node.database().lineage().1,
+            )
         });
         // The list may be too long for a JSON tree.
         (listed.targets.is_empty(), call.json(&listed))
@@ -58,7 +61,8 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn claim(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let backups = call.api.backups().ok_or_else(|| no_target(call))?;
-    let response = backups.claim(&|| call.node.is_leader() && !call.request.client.is_gone());
+    let response =
+        backups.claim(&|| call.node.raft().is_leader() && !call.request.client.is_gone());
     let has_failed = response.targets.iter().any(|target| target.error.is_some());
     Ok(call.served(Reply {
         status: if has_failed { 424 } else { 200 },
@@ -87,9 +91,9 @@ pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
         // Queued writes are acknowledged before they reach the database, so flush them into the
         // backup.
         let FlushedQueues { warnings, .. } = flush_queues(call)?;
-        call.node.await_acknowledged(call.params.timeout())?;
+        call.node.leadership().await_acknowledged(call.params.timeout())?;
         let mut response =
-            backups.pin(&name, &|| call.node.is_leader() && !call.request.client.is_gone());
+            backups.pin(&name, &|| call.node.raft().is_leader() && !call.request.client.is_gone());
         if let Ok(response) = &mut response
             && let Some(first) = response.targets.iter_mut().find(|target| target.error.is_none())
             && !warnings.is_empty()
@@ -141,15 +145,21 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
         if labels.is_empty() { flush_queues(call)? } else { FlushedQueues::default() };
     let changed = || reply::text(503, "the leader or its targets have changed: ask again");
     // A deposed leader that has not noticed yet would miss the writes of its successor.
-    let term = call.node.confirm_lead(call.params.timeout()).map_err(|_| changed())?;
-    call.node.wait_applied(call.params.timeout()).map_err(|error| reply::text(503, &error))?;
+    let term = call.node.leadership().confirm_lead(call.params.timeout()).map_err(|_| changed())?;
+    call.node
+        .raft()
+        .wait_applied(call.params.timeout())
+        .map_err(|error| reply::text(503, &error))?;
     // An invalid configuration file may define further targets, so it fails a sync of all targets.
     // It does not affect targets that are stored in the cluster state and requested by label.
     if let (Err(error), []) = (backups.reload(), &labels[..]) {
         return Ok(reply::text(409, &error.to_string()));
     }
-    let keep_waiting =
-        || call.node.is_leader() && call.node.term() == term && !call.request.client.is_gone();
+    let keep_waiting = || {
+        call.node.raft().is_leader()
+            && call.node.raft().term() == term
+            && !call.request.client.is_gone()
+    };
     let targets = backups.sync(call.node, &request, &keep_waiting).ok_or_else(changed)?;
     if targets.len() < labels.len() {
         let message = "the cluster has no target with such a label: see quorlite backups targets";
@@ -194,7 +204,7 @@ struct FlushedQueues {
 /// Sends the call `flush` to all members, including this node, and returns their responses.
 fn ask_queues(call: &RouteCall<'_, '_>, request: &Value) -> Vec<(Member, Value)> {
     let api = call.api;
-    let local_response = || api.queue.answer_flush(request, &api.node.cluster().id);
+    let local_response = || api.queue.answer_flush(request, &api.node.raft().cluster().id);
     api.peers.ask_all("flush", request, FLUSH_MAX * 2, &local_response)
 }
 

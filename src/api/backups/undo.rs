@@ -67,10 +67,10 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     let wait_max = call.api.settings.apply_timeout;
     // A new leader may not have applied the last restore yet.
-    let database = call.node.loaded_file(wait_max)?;
-    let log = call.node.restore_log();
-    let previous = call.node.previous(wait_max)?;
-    if call.node.loaded_file(wait_max)? != database {
+    let database = call.node.previous().loaded_file(wait_max)?;
+    let log = call.node.history().restore_log();
+    let previous = call.node.previous().open(wait_max)?;
+    if call.node.previous().loaded_file(wait_max)? != database {
         return Err(ApiError::from(LoadError::Overtaken).into());
     }
     let restore = Restore::find(call, log, previous)?;
@@ -78,7 +78,7 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !conditions::passes_if_match(call.request, &tag) {
         return Err(ApiError::Text(412, OTHER_RESTORE.to_owned()).into());
     }
-    let mut later = call.node.writes_between(entry, log.changed);
+    let mut later = call.node.history().writes_between(entry, log.changed);
     let mut described = restore.describe(call, later);
     if call.request.method == Method::Post {
         let is_named = call.params.index == entry;
@@ -149,7 +149,7 @@ impl Restore {
     fn describe(&self, call: &RouteCall<'_, '_>, later: LaterWrites) -> DescribedRestore {
         let stamp = self.previous.as_ref().map(|previous| previous.stamp);
         let written = stamp.and_then(|stamp| jiff::Timestamp::from_nanosecond(stamp.modified).ok());
-        let (changes, ..) = call.node.history_page(self.entry).unwrap_or_default();
+        let (changes, ..) = call.node.history().page(self.entry).unwrap_or_default();
         let logged = changes.into_iter().find(|change| change.entry == self.entry);
         DescribedRestore {
             entry: self.entry,
@@ -171,11 +171,17 @@ impl Restore {
             return checked(&answer).map_err(|reason| out_of_reach(self.entry, conflict(reason)));
         };
         let wait_max = call.api.settings.apply_timeout;
-        let loaded =
-            match call.node.load_from(&mut previous.file, Accept::File, wait_max, None, options) {
-                Err(LoadError::BadFile(reason) | LoadError::Upload(reason)) => Err(reason),
-                answer => checked(&answer?),
-            };
+        let loaded = match call.node.loads().load_from(
+            call.node.request(),
+            &mut previous.file,
+            Accept::File,
+            wait_max,
+            None,
+            options,
+        ) {
+            Err(LoadError::BadFile(reason) | LoadError::Upload(reason)) => Err(reason),
+            answer => checked(&answer?),
+        };
         loaded.map_err(|reason| {
             let remedy = "nothing was changed; make another node the leader, or restore a backup";
             let text = format!("the leader's previous database is unusable: {reason}; {remedy}");

@@ -41,7 +41,7 @@ const TRANSFER_ATTEMPTS_MAX: u32 = 3;
 
 /// Probes the members and returns them as a map by id, or as a list.
 pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let cluster = call.node.cluster();
+    let cluster = call.node.raft().cluster();
     let is_shown = |member: &&Member| member.is_voter || call.has(QueryFlag::NonVoters);
     let shown: Vec<&Member> = cluster.members.values().filter(is_shown).collect();
     let nodes = probe(call.api, &shown, &cluster, call.params.timeout());
@@ -52,7 +52,7 @@ pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Ok(call.json(&nodes.into_iter().map(entry).collect::<Value>()));
     }
     let settings_differ = differences(&call.api.differences.fetch(&reachable(&shown, &nodes)));
-    let (superseded, absent) = (call.node.superseded(), call.node.absent_nodes());
+    let (superseded, absent) = (call.node.health().superseded(), call.node.raft().absent_nodes());
     Ok(call.json(&json!(MemberList { nodes, superseded, absent, settings_differ })))
 }
 
@@ -94,7 +94,8 @@ fn apply_lag(api: &Api, health: &BTreeMap<&str, MemberProbe>) -> BTreeMap<String
     };
     let mut applied_indexes: BTreeMap<String, u64> = BTreeMap::new();
     if health.values().any(|health| health.progress.is_none()) {
-        let known = api.node.peers().into_iter().filter_map(|peer| Some((peer.id, peer.matched?)));
+        let known =
+            api.node.raft().peers().into_iter().filter_map(|peer| Some((peer.id, peer.matched?)));
         applied_indexes.extend(known.filter(|(_, matched)| *matched > 0));
     }
     applied_indexes.extend(answered.map(|(id, (_, applied))| (id.to_owned(), applied)));
@@ -103,7 +104,7 @@ fn apply_lag(api: &Api, health: &BTreeMap<&str, MemberProbe>) -> BTreeMap<String
 
 /// Returns a description of the leader.
 pub(in crate::api) fn leader(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let cluster = call.node.cluster();
+    let cluster = call.node.raft().cluster();
     let is_elsewhere = cluster.leader.as_ref() != Some(&cluster.id);
     if is_elsewhere && call.has(QueryFlag::Redirect) {
         return Err(call.not_leader().into());
@@ -132,7 +133,7 @@ pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let result = if call.has(QueryFlag::Wait) {
         transfer_leadership(call.api, target, call.params.timeout())
     } else {
-        call.node.step_down_on_request(target)
+        call.node.admin().step_down_on_request(target)
     };
     match result {
         Ok(()) => Ok(reply::empty(200)),
@@ -146,8 +147,12 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.small_body()?;
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let id = only_id(&body).ok_or_else(|| reply::empty(400))?;
-    if call.has(QueryFlag::Force) { call.node.force_out(&id) } else { call.node.remove(&id) }?;
-    if !call.node.is_set_up() {
+    if call.has(QueryFlag::Force) {
+        call.node.admin().force_out(&id)
+    } else {
+        call.node.admin().remove(&id)
+    }?;
+    if !call.node.directory().is_set_up() {
         return Ok(call.served(reply::empty(200)));
     }
     let warning = format!(
@@ -160,13 +165,13 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
 /// Resets the timestamp for new entries to the leader's clock.
 pub(in crate::api) fn clock(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(b""), ForwardKind::Small)?;
-    call.node.set_clock_back()?;
+    call.node.admin().set_clock_back()?;
     Ok(call.served(reply::empty(200)))
 }
 
 /// Takes a checkpoint and compacts the log.
 pub(in crate::api) fn snapshot(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let result = call.node.checkpoint(call.params.trailing_logs);
+    let result = call.node.disk().checkpoint(call.params.trailing_logs);
     stats::add(Stat::NumUserSnapshots, u64::from(result == Ok(true)));
     stats::add(Stat::NumUserSnapshotsFailed, u64::from(result.is_err()));
     Ok(reply::empty(if result.map_err(|error| reply::text(500, &error))? { 200 } else { 204 }))
@@ -186,7 +191,7 @@ fn transfer_leadership(
 ) -> Result<(), MemberError> {
     let began = Instant::now();
     let is_successor_up = || {
-        let mut peers = api.node.peers().into_iter();
+        let mut peers = api.node.raft().peers().into_iter();
         peers.any(|peer| {
             peer.link.is_reachable == Some(true) && target.is_none_or(|id| id == peer.id)
         })
@@ -194,8 +199,8 @@ fn transfer_leadership(
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let term = api.node.term();
-        let failure = match api.node.step_down_on_request(target) {
+        let term = api.node.raft().term();
+        let failure = match api.node.admin().step_down_on_request(target) {
             Ok(()) if await_other_leader(api, term, timeout.saturating_sub(began.elapsed())) => {
                 return Ok(());
             }
@@ -214,8 +219,8 @@ fn transfer_leadership(
 fn await_other_leader(api: &Api, term: u64, timeout: Duration) -> bool {
     let began = Instant::now();
     loop {
-        let is_later = api.node.term() > term;
-        let cluster = api.node.cluster();
+        let is_later = api.node.raft().term() > term;
+        let cluster = api.node.raft().cluster();
         if is_later && let Some(leader) = cluster.leader {
             return leader != cluster.id;
         }
@@ -302,17 +307,22 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
         return Ok(reply::text(400, r#"the body must name one node, such as {"id":"2"}"#));
     };
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
-    let replica =
-        call.node.cluster().members.remove(&id).filter(|member| is_voter && !member.is_voter);
+    let replica = call
+        .node
+        .raft()
+        .cluster()
+        .members
+        .remove(&id)
+        .filter(|member| is_voter && !member.is_voter);
     // An unreachable replica is not refused here, because `node.assign` refuses it.
     let info =
         replica.and_then(|member| call.api.peers.ask_info(&member.raft_address, ASK_MAX).ok());
     if let Some(reason) =
-        info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some()))
+        info.and_then(|info| promotion_blocker(&info, call.node.entries().outbox().is_some()))
     {
         return Ok(reply::text(500, &format!("node {id} stays a read replica: {reason}")));
     }
-    call.node.assign(&id, is_voter)?;
+    call.node.admin().assign(&id, is_voter)?;
     Ok(call.served(reply::empty(200)))
 }
 
@@ -339,7 +349,7 @@ pub(in crate::api) fn recover(call: &RouteCall<'_, '_>, step: RecoveryCommand) -
         plan = plan.and_then(|plan| call.node.monitor().submit(&plan).map(|()| plan));
     }
     let mut response =
-        RecoveryResponse { id: call.node.cluster().id, ..RecoveryResponse::default() };
+        RecoveryResponse { id: call.node.raft().cluster().id, ..RecoveryResponse::default() };
     match plan {
         Ok(plan) => {
             (response.warning, response.lost_settings) = (Some(plan.warning), plan.lost_settings);

@@ -142,15 +142,20 @@ impl Peers {
 
     /// Builds this node's response to a probe.
     pub(crate) fn node_info(&self) -> Value {
-        let (commit, applied) = self.node.progress();
-        let no_space = || self.node.disk().is_short.then(|| "its disk is full".to_owned());
+        let (commit, applied) = self.node.raft().progress();
+        let no_space = || self.node.disk().status().is_short.then(|| "its disk is full".to_owned());
         json!(ProbeResponse {
-            priority: Some(self.node.priority().into()),
-            pages_healed: self.node.pages_healed(),
+            priority: Some(self.node.admin().priority().into()),
+            pages_healed: self.node.repairs().pages_healed(),
             lost_writes: self.node.monitor().lost_writes(),
-            rollback: self.node.rollback(),
-            cdc: Some(self.node.outbox().is_some()),
-            trouble: self.node.fault().or_else(|| self.node.damage()).or_else(no_space),
+            rollback: self.node.health().rollback(),
+            cdc: Some(self.node.entries().outbox().is_some()),
+            trouble: self
+                .node
+                .health()
+                .fault()
+                .or_else(|| self.node.health().damage())
+                .or_else(no_space),
             commit: Some(commit),
             applied: Some(applied),
             extensions: engine::run::extensions::names(),
@@ -198,7 +203,7 @@ impl Peers {
         timeout: Duration,
         local_response: &(dyn Fn() -> Value + Sync),
     ) -> Vec<(Member, Value)> {
-        let cluster = self.node.cluster();
+        let cluster = self.node.raft().cluster();
         let ask = |member: &Member| {
             if member.id == cluster.id {
                 return local_response();
@@ -265,11 +270,11 @@ impl Peers {
         let version = if member.id == cluster.id {
             release = Some(VERSION.to_owned());
             stats::add(Stat::InfoRequestsLocal, 1);
-            progress = Some(self.node.progress());
-            priority = Some(self.node.priority().into());
-            pages_healed = self.node.pages_healed();
+            progress = Some(self.node.raft().progress());
+            priority = Some(self.node.admin().priority().into());
+            pages_healed = self.node.repairs().pages_healed();
             lost_writes = self.node.monitor().lost_writes();
-            distrusts_log = self.node.distrusts_log();
+            distrusts_log = self.node.raft().distrusts_log();
             Ok(RQLITE_VERSION.to_owned())
         } else {
             let response = self.ask_info(&member.raft_address, timeout);
@@ -316,7 +321,7 @@ impl Peers {
 
     /// Returns the leader's URL scheme, after a probe if the cached one is missing or expired.
     pub(in crate::api) fn leader_scheme(&self) -> &'static str {
-        let cluster = self.node.cluster();
+        let cluster = self.node.raft().cluster();
         let Some(leader) = cluster.leader() else { return self.own_scheme };
         let cached = os::lock(&self.schemes).get(&leader.raft_address).copied();
         if leader.id != cluster.id && cached.is_none_or(|(_, at)| at.elapsed() >= SCHEME_AGE_MAX) {
@@ -327,7 +332,7 @@ impl Peers {
 
     /// Checks that the leader is reachable and serves. Returns `None` if there is no leader.
     pub(in crate::api) fn reach_leader(&self, timeout: Duration) -> Option<Result<(), ProbeError>> {
-        let cluster = self.node.cluster();
+        let cluster = self.node.raft().cluster();
         if cluster.leader.as_ref() == Some(&cluster.id) {
             return Some(Ok(()));
         }

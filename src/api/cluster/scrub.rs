@@ -28,12 +28,18 @@ use crate::node::{Comparison, DigestError, ScrubReport};
 const OFFER_BYTES_MAX: u64 = 96 << 10;
 
 pub(in crate::api) fn scrub(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    call.node.scrub(call.has(QueryFlag::Wait)).map_err(|error| reply::text(409, &error))?;
+    call.node
+        .repairs()
+        .scrub(call.has(QueryFlag::Wait))
+        .map_err(|error| reply::text(409, &error))?;
     Ok(status_reply(call))
 }
 
 pub(in crate::api) fn repair(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    call.node.repair(call.has(QueryFlag::Wait)).map_err(|error| reply::text(409, &error))?;
+    call.node
+        .repairs()
+        .repair(call.has(QueryFlag::Wait))
+        .map_err(|error| reply::text(409, &error))?;
     Ok(status_reply(call))
 }
 
@@ -55,16 +61,16 @@ fn status_reply(call: &RouteCall<'_, '_>) -> Reply {
 
 /// Encodes the scrub status, as also shown by `/status`.
 pub(in crate::api) fn describe(api: &Api) -> Value {
-    let status = api.node.scrub_status();
+    let status = api.node.repairs().scrub_status();
     let (pages_read, pages) = status.running.unzip();
     json!(ScrubState {
         running: status.running.is_some(),
         repairing: status.is_repairing,
         finished: status.finished,
         damage: status.damage,
-        pages_healed: Some(api.node.pages_healed()),
-        pages_unhealed: Some(api.node.unhealed_pages()),
-        applied: Some(api.node.progress().1),
+        pages_healed: Some(api.node.repairs().pages_healed()),
+        pages_unhealed: Some(api.node.repairs().unhealed_pages()),
+        applied: Some(api.node.raft().progress().1),
         interval: status.settings.interval.map(duration::print),
         rate: status.settings.rate,
         next_in: status.next.map(duration::print),
@@ -104,7 +110,7 @@ fn describe_comparison(comparison: Comparison) -> ScrubComparison {
 
 /// Returns the digest at the requested index or a later one.
 pub(in crate::api) fn digest(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let digest = call.node.digest(call.params.index, call.params.timeout());
+    let digest = call.node.digests().current(call.params.index, call.params.timeout());
     let digest = digest.map_err(|error| digest_failure(error, call.params.index))?;
     let response = json!({
         "index": digest.id.index,

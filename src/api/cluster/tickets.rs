@@ -52,7 +52,7 @@ impl MemberTickets {
         id: &[u8],
         ticket: &str,
     ) -> Result<bool, NodeCallError> {
-        let mut members = self.node.cluster().members.into_values();
+        let mut members = self.node.raft().cluster().members.into_values();
         let Some(member) = members.find(|member| member.id.as_bytes() == id) else {
             return Ok(false);
         };
@@ -66,7 +66,7 @@ impl MemberTickets {
         mut request: Value,
         send: impl FnOnce(&Value) -> T,
     ) -> T {
-        request["sender"] = json!(self.node.cluster().id);
+        request["sender"] = json!(self.node.raft().cluster().id);
         request["name"] = json!(os::random_name());
         self.hold(&ticket_for(&request), || send(&request))
     }
@@ -74,7 +74,7 @@ impl MemberTickets {
     /// Calls back the member that `request` claims to come from. Returns `Some` if that member
     /// confirms it.
     pub(in crate::api) fn confirm_sender(&self, request: &Value) -> Option<()> {
-        let sender = self.node.cluster().members.remove(request["sender"].as_str()?)?;
+        let sender = self.node.raft().cluster().members.remove(request["sender"].as_str()?)?;
         self.ask(&sender, ticket_for(request), CONFIRM_MAX).ok()?.then_some(())
     }
 

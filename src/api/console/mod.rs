@@ -127,16 +127,16 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
     };
     let granted = Permission::ALL.into_iter().filter(|&permission| may(Needed::All(&[permission])));
     let user = call.api.verified_user(call.request);
-    let nodes = call.node.cluster();
+    let nodes = call.node.raft().cluster();
     let session = json!({
         "user": user,
         "has_users": users.is_some(),
         "permissions": granted.map(Permission::name).collect::<Vec<_>>(),
         "has_archive": call.api.settings.backups.as_ref().is_some_and(BackupHandle::has_archive),
         "is_alone": nodes.members.len() == 1,
-        "is_new": call.node.is_unwritten(),
+        "is_new": call.node.database().is_unwritten(),
         "has_leader": nodes.leader.is_some(),
-        "term": call.node.term(),
+        "term": call.node.raft().term(),
     });
     call.json(&session)
 }

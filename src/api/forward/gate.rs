@@ -34,7 +34,7 @@ impl Gate {
     pub(crate) fn await_forwarded(&self, wait_max: Duration) {
         let began = Instant::now();
         while self.forwarded.usage().0 > 0
-            && !self.api.node.is_leader()
+            && !self.api.node.raft().is_leader()
             && began.elapsed() < wait_max
         {
             std::thread::sleep(POLL_EVERY);

@@ -37,7 +37,7 @@ use crate::common::http::{Client, Method, Reply};
 use crate::common::os;
 use crate::common::tls::Caller;
 use crate::common::util::streams;
-use crate::node::{ClusterSettings, Handle, UNKNOWN_HEADER};
+use crate::node::{ClusterSettings, Handle, RequestContext, UNKNOWN_HEADER};
 use attempt::{AttemptError, ForwardAttempt};
 use pool::LeaderPool;
 use retry::RetryBudget;
@@ -295,10 +295,10 @@ pub(crate) struct LeaderClient {
 
 impl LeaderClient {
     /// Looks up the leader. Waits briefly if a leadership transfer is in progress.
-    pub(crate) fn find(&self) -> Lookup {
+    pub(crate) fn find(&self, request: &RequestContext) -> Lookup {
         match self.look_up() {
             Lookup::Nobody => {
-                self.node.await_leader_transfer();
+                self.node.admin().await_leader_transfer(request);
                 self.look_up()
             }
             lookup @ (Lookup::Here | Lookup::There(_)) => lookup,
@@ -309,10 +309,10 @@ impl LeaderClient {
     fn look_up(&self) -> Lookup {
         let began = Instant::now();
         loop {
-            if self.node.is_leader() {
+            if self.node.raft().is_leader() {
                 return Lookup::Here;
             }
-            let cluster = self.node.cluster();
+            let cluster = self.node.raft().cluster();
             if cluster.leader.as_ref() != Some(&cluster.id) {
                 let Some(leader) = cluster.leader() else { return Lookup::Nobody };
                 return Lookup::There(Leader {
@@ -337,8 +337,11 @@ impl LeaderClient {
             if client.is_gone() {
                 return Err("the client has gone".to_owned());
             }
-            let leads =
-                node.cluster().leader().is_some_and(|leader| leader.raft_address == raft_address);
+            let leads = node
+                .raft()
+                .cluster()
+                .leader()
+                .is_some_and(|leader| leader.raft_address == raft_address);
             let mut since = os::lock(&lost_since);
             if leads {
                 *since = None;

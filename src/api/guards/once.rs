@@ -45,7 +45,8 @@ impl RepeatGuard {
 
 /// Fails if the request was meant for the leader of an earlier or later term than this node's.
 pub(in crate::api) fn check_term(request: &Request<'_>, node: &Handle) -> Result<(), Reply> {
-    if request.header("X-QUORLITE-TERM").is_some_and(|term| term.parse() != Ok(node.term())) {
+    if request.header("X-QUORLITE-TERM").is_some_and(|term| term.parse() != Ok(node.raft().term()))
+    {
         return Err(reply::text(409, OTHER_LEADER).of_unknown_outcome());
     }
     Ok(())

@@ -43,13 +43,14 @@ pub(super) fn check_uncommitted(
     wait_max: Duration,
 ) -> Result<(), SessionError> {
     let given_at = baton.kept.as_ref().and_then(|kept| kept.given_at);
-    let message =
-        match given_at.map_or(Ok(None), |at| node.has_committed(baton.nonce, at, wait_max)) {
-            Ok(Some(false)) => return Ok(()),
-            Err(ReadError::NotLeader) => return Err(SessionError::Read(ReadError::NotLeader)),
-            Ok(Some(true)) => COMMITTED,
-            Ok(None) | Err(_) => MAY_HAVE_COMMITTED,
-        };
+    let message = match given_at.map_or(Ok(None), |at| {
+        node.commits().has_committed(node.request(), baton.nonce, at, wait_max)
+    }) {
+        Ok(Some(false)) => return Ok(()),
+        Err(ReadError::NotLeader) => return Err(SessionError::Read(ReadError::NotLeader)),
+        Ok(Some(true)) => COMMITTED,
+        Ok(None) | Err(_) => MAY_HAVE_COMMITTED,
+    };
     Err(SessionError::Write(ProposeError::OutcomeUnknown(message.to_owned())))
 }
 

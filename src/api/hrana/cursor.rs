@@ -34,7 +34,8 @@ pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineRe
             (held, CursorEncoder::new(outlet, baton.as_deref(), wants_plain_rows));
         if let Some((mut session, steps)) = streamed {
             let result = session.finish_steps(
-                &node,
+                node.sessions(),
+                node.request(),
                 steps,
                 &mut request_state,
                 wait_max,

@@ -75,7 +75,7 @@ impl ForwardedSessions {
             loop {
                 let is_closed = closing.is_finished();
                 if may_be_open.swap(false, Ordering::AcqRel)
-                    && let Some(leader) = node.cluster().leader()
+                    && let Some(leader) = node.raft().cluster().leader()
                     && let Err(error) =
                         peers.ask_within(&leader.raft_address, "rollback", &request, ASK_MAX)
                 {
@@ -93,7 +93,7 @@ impl ForwardedSessions {
     pub(in crate::api) fn answer_rollback(&self, request: &Value) -> Value {
         let ended = request["forwarder"]
             .as_u64()
-            .map_or(0, |forwarder_id| self.node.end_forwarded(forwarder_id));
+            .map_or(0, |forwarder_id| self.node.sessions().end_forwarded(forwarder_id));
         json!({ "ended": ended })
     }
 }

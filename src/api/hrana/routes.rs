@@ -145,7 +145,7 @@ fn run_body(
     caller: &mut HranaCaller<'_>,
 ) -> Result<(PipelineResponse, Option<String>), Reply> {
     let (body, _) = sent;
-    if !call.node.is_leader() {
+    if !call.node.raft().is_leader() {
         forwarded::forward(call, body)?;
     }
     let pipeline = caller.parse(sent)?;
@@ -266,8 +266,8 @@ fn build_caller<'a>(
         Some("on") => true,
         Some("off") => false,
         // A session may begin before a new cluster has applied its flag.
-        Some(_) => api.node.has_foreign_keys() || api.node.wants_foreign_keys(),
-        None => api.node.setting_values().is_on(Setting::SESSION_FOREIGN_KEYS),
+        Some(_) => api.node.foreign_keys().are_enforced() || api.node.foreign_keys().are_wanted(),
+        None => api.node.cluster_state().setting_values().is_on(Setting::SESSION_FOREIGN_KEYS),
     };
     let has_keys_off_url = request.header(FROM_URL_HEADER).is_some();
     Ok(HranaCaller {

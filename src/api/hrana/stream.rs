@@ -134,8 +134,9 @@ impl HranaCaller<'_> {
         if batches_exceed(&requests, steps_max) {
             return Err(PipelineError::TooManyStatements);
         }
-        let run: StepRunner<'_> =
-            &|session, steps, state| session.run_steps(node, steps, state, wait_max);
+        let run: StepRunner<'_> = &|session, steps, state| {
+            session.run_steps(node.sessions(), node.request(), steps, state, wait_max)
+        };
         let Some(baton) = baton else {
             let kind = match (self.keeps_sessions, is_short_lived) {
                 (_, true) => SessionKind::ShortLived,
@@ -203,7 +204,7 @@ impl HranaCaller<'_> {
     /// Returns the string that ties batons and tickets to this cluster and user.
     pub(super) fn owner(&self) -> String {
         let user = self.request_state.sender.user.as_deref().unwrap_or("*");
-        format!("{} {user}", self.node.cluster_name())
+        format!("{} {user}", self.node.raft().cluster_name())
     }
 
     /// Decodes a baton and marks it as used. Fails if it is invalid or has been used before.
@@ -224,7 +225,7 @@ impl HranaCaller<'_> {
     fn resume(&self, baton: Baton, requests: &[HranaRequest]) -> Result<Session, PipelineError> {
         let Some(kept) = &baton.kept else { return Ok(Session::new(baton.context)) };
         let user = self.request_state.sender.user.as_deref();
-        if let Some(session) = self.node.take_session(kept.key, user) {
+        if let Some(session) = self.node.sessions().take(kept.key, user) {
             return Ok(session);
         }
         // A client that uses tickets (see `tickets`) repeats only batches that have not committed.
@@ -291,7 +292,12 @@ impl HranaCaller<'_> {
             finished.push(match request {
                 PreparedRequest::Steps(steps, respond) if self.can_stream(session, &steps) => {
                     let wait_max = self.api.settings.apply_timeout;
-                    let copy = session.copy_for_query(self.node, &mut self.request_state, wait_max);
+                    let copy = session.copy_for_query(
+                        self.node.sessions(),
+                        self.node.request(),
+                        &mut self.request_state,
+                        wait_max,
+                    );
                     let copy =
                         copy.map_err(|error| PipelineError::Session(SessionError::Read(error)))?;
                     self.streamed = Some((copy, steps));
@@ -338,7 +344,12 @@ impl HranaCaller<'_> {
         let responses = self.run_prepared(&mut session, prepared, closes, run)?;
         let wait_max = self.api.settings.apply_timeout;
         if closes {
-            session.close(self.node, &mut self.request_state, wait_max);
+            session.close(
+                self.node.sessions(),
+                self.node.request(),
+                &mut self.request_state,
+                wait_max,
+            );
             return Ok((None, responses));
         }
         // Roll back if the client has disconnected, because its transaction would block other
@@ -348,14 +359,19 @@ impl HranaCaller<'_> {
             let loss = lost(LOST, "its client has closed its side of the connection");
             let rest = Session::lost(session.context.clone(), loss);
             let abandoned = std::mem::replace(&mut session, rest);
-            abandoned.close(self.node, &mut self.request_state, wait_max);
+            abandoned.close(
+                self.node.sessions(),
+                self.node.request(),
+                &mut self.request_state,
+                wait_max,
+            );
         }
         session.forwarder = self.forwarder;
         let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
         let kept = (!session.is_portable()).then(|| SessionRef {
             has_no_writes: !session.is_writing(),
-            key: self.node.keep_session(session, self.request_state.sender.user.as_deref()),
-            given_at: Some(self.node.log_position()),
+            key: self.node.sessions().keep(session, self.request_state.sender.user.as_deref()),
+            given_at: Some(self.node.raft().log_position()),
             is_in_transaction,
             has_temporary: context.has_temporary(),
         });

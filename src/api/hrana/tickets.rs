@@ -120,7 +120,7 @@ impl HranaCaller<'_> {
     }
 
     pub(super) fn issue_ticket(&self) -> String {
-        let ticket = self.tickets().issue(self.api.node.log_position());
+        let ticket = self.tickets().issue(self.api.node.raft().log_position());
         baton::seal(&ticket, &self.owner())
     }
 
@@ -128,7 +128,7 @@ impl HranaCaller<'_> {
     pub(super) fn redeem_ticket(&self, text: &str) -> Result<Arc<ActiveTicket>, PipelineError> {
         let redeemed = baton::unseal(text, &self.owner())
             .ok_or(TicketRefusal::Expired)
-            .and_then(|ticket| self.tickets().redeem(ticket, self.api.node.term()));
+            .and_then(|ticket| self.tickets().redeem(ticket, self.api.node.raft().term()));
         redeemed.map_err(|refusal| {
             PipelineError::Refused(match refusal {
                 TicketRefusal::Expired => StepError::new(
@@ -164,10 +164,15 @@ impl HranaCaller<'_> {
     /// running.
     fn settle_ticket(&self, ticket: Ticket) -> Result<TicketOutcome, ReadError> {
         let node = &self.api.node;
-        if self.tickets().redeem(ticket, node.term()).err() == Some(TicketRefusal::Running) {
+        if self.tickets().redeem(ticket, node.raft().term()).err() == Some(TicketRefusal::Running) {
             return Err(ReadError::Unavailable(STILL_RUNNING.to_owned()));
         }
-        node.find_receipts(ticket.id, ticket.position, self.api.settings.apply_timeout)
+        node.commits().find_receipts(
+            node.request(),
+            ticket.id,
+            ticket.position,
+            self.api.settings.apply_timeout,
+        )
     }
 }
 

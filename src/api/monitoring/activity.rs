@@ -80,16 +80,16 @@ fn record(api: &Api, sleeper: &Sleeper, baseline: [u64; 2], each_step: fn(&Api))
     each_step(api);
     while sleeper.sleep(due.saturating_duration_since(Instant::now())) {
         // Measure the size only after a change, so that an idle node runs no SQL.
-        let applied = Some(api.node.progress().1);
+        let applied = Some(api.node.raft().progress().1);
         if applied != measured_at || bytes.is_none() {
-            (measured_at, bytes) = (applied, api.node.database_bytes());
+            (measured_at, bytes) = (applied, api.node.database().bytes());
         }
         let (now, mut count) = (stats::writes(), 0);
         while due <= Instant::now() {
             (due, count) = (due + STEP, count + 1);
         }
         let (writes, micros) = (now[0] - before[0], now[1] - before[1]);
-        let writes = (writes > 0 || api.node.is_leader()).then_some(writes);
+        let writes = (writes > 0 || api.node.raft().is_leader()).then_some(writes);
         api.measurements.activity.push(ActivitySample { writes, micros, bytes }, count);
         each_step(api);
         before = now;

@@ -57,7 +57,8 @@ pub(in crate::api) fn readyz(call: &mut RouteCall<'_, '_>) -> RouteResult {
     report.extend(failed);
     if is_ready && call.has(QueryFlag::Leader) {
         // A leader that was paused or partitioned may not know yet that it has been replaced.
-        is_ready = call.node.is_leader() && call.node.confirm_lead(call.params.timeout()).is_ok();
+        is_ready = call.node.raft().is_leader()
+            && call.node.leadership().confirm_lead(call.params.timeout()).is_ok();
         report.push(if is_ready { LEADER_LINE } else { NOT_LEADER_LINE }.to_owned());
     }
     let status = if is_ready { 200 } else { 503 };
@@ -73,17 +74,17 @@ pub(super) fn not_ready_reason(api: &Api) -> Option<String> {
 
 /// Reports the progress of an incoming database transfer, if any.
 fn incoming(api: &Api) -> Option<String> {
-    api.node.incoming_copy().map(|copy| format!("[+]store not ready: {copy}"))
+    api.node.raft().incoming_copy().map(|copy| format!("[+]store not ready: {copy}"))
 }
 
 fn restoring(api: &Api) -> Option<String> {
     let line = "[+]store not ready: the first database is being restored";
-    api.node.is_restoring().then(|| line.to_owned())
+    api.node.health().is_restoring().then(|| line.to_owned())
 }
 
 /// Reports a follower that has not saved any of its missing committed entries for `STALL_MAX`.
 fn stalled(api: &Api) -> Option<String> {
-    let (entries, time) = api.node.stall().filter(|(_, time)| *time > STALL_MAX)?;
+    let (entries, time) = api.node.raft().stall().filter(|(_, time)| *time > STALL_MAX)?;
     Some(incoming(api).unwrap_or_else(|| {
         format!(
             "[+]store not ready: committed entries are missing here ({entries}), and none has \
@@ -95,14 +96,14 @@ fn stalled(api: &Api) -> Option<String> {
 
 /// Reports the voters that do not respond, if any.
 fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
-    let cluster = api.node.cluster();
+    let cluster = api.node.raft().cluster();
     let voters: Vec<_> = cluster.members.values().filter(|member| member.is_voter).collect();
     // Use half of the timeout, so that the report reaches the caller before the caller gives up.
     let mut missing = api.peers.ask_members(&voters, &cluster, timeout / 2);
     let distrusting = missing.values().filter(|health| health.distrusts_log).count();
     missing.retain(|_, health| health.version.is_err());
     let missing: Vec<&str> = missing.into_keys().collect();
-    (!missing.is_empty()).then(|| match api.node.network_fault() {
+    (!missing.is_empty()).then(|| match api.node.network().fault() {
         Some(fault) => format!("[+]voters that do not answer: {}; {fault}", missing.join(", ")),
         None => describe_missing(&missing, distrusting, voters.len()),
     })
@@ -132,10 +133,10 @@ fn describe_missing(missing: &[&str], distrusting: usize, voters: usize) -> Stri
 /// final line, or returns `None` if all checks pass.
 fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String> {
     // This check comes first, because the other checks read the disk and would hang too.
-    if let Some(hang) = api.node.disk_hang() {
+    if let Some(hang) = api.node.disk().hang() {
         return Some(format!("[+]store not ready: {hang}; check the disk and the system log"));
     }
-    let stopped = api.node.stop_reason().or_else(|| api.node.rollback());
+    let stopped = api.node.health().stop_reason().or_else(|| api.node.health().rollback());
     if let Some(reason) = stopped.or_else(|| api.node.monitor().stalemate()) {
         return Some(format!("[+]store not ready: {reason}"));
     }
@@ -150,18 +151,18 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
         Some(Err(error)) => return Some(format!("[+]leader not contactable: {error}")),
         Some(Ok(())) => report.push("[+]leader ok".to_owned()),
     }
-    if let Some(reason) = api.node.fault().or_else(|| api.node.damage()) {
+    if let Some(reason) = api.node.health().fault().or_else(|| api.node.health().damage()) {
         return Some(format!("[+]store not ready: {reason}"));
     }
-    if !api.node.is_caught_up() {
+    if !api.node.raft().is_caught_up() {
         let reason = incoming(api).or_else(|| restoring(api));
         return Some(reason.unwrap_or_else(|| "[+]store not ready".to_owned()));
     }
-    let cluster = api.node.cluster();
+    let cluster = api.node.raft().cluster();
     if cluster.members.get(&cluster.id).is_some_and(|member| member.is_joining) {
         return Some("[+]store not ready: this node does not vote yet".to_owned());
     }
-    let disk = api.node.disk();
+    let disk = api.node.disk().status();
     if disk.is_short {
         let (free, min) = (disk.free_bytes, disk.needed());
         return Some(format!("[+]store not ready: no room: {free} bytes free, {min} needed"));
@@ -171,17 +172,18 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     }
     report.push("[+]store ok".to_owned());
     if params.has(QueryFlag::Sync) {
-        if let Err(error) = api.node.wait_applied(params.timeout()) {
+        if let Err(error) = api.node.raft().wait_applied(params.timeout()) {
             return Some(format!("[+]sync {error}"));
         }
         report.push("[+]sync ok".to_owned());
     }
-    let recent = api.node.read_faults().last.filter(|(at, _)| at.elapsed() < READ_FAULT_SHOWN);
+    let recent =
+        api.node.health().read_faults().last.filter(|(at, _)| at.elapsed() < READ_FAULT_SHOWN);
     if let Some((at, error)) = recent {
         let seconds = at.elapsed().as_secs();
         return Some(format!("[+]db not ok: (a read failed {seconds} s ago: {error}, [])"));
     }
-    if let Err(error) = api.node.probe_database() {
+    if let Err(error) = api.node.database().probe() {
         return Some(format!("[+]db not ok: ({error}, [])"));
     }
     report.push("[+]db ok".to_owned());
@@ -253,7 +255,7 @@ fn check_age(api: &Api, age_max: Duration, label: Option<&str>) -> Result<(), No
 
 fn backup_age(api: &Api, label: Option<&str>) -> BackupAge {
     let request = json!({ "look": true, "label": label });
-    if api.node.is_leader() {
+    if api.node.raft().is_leader() {
         return age_from_report(backup::report(api.settings.backups.as_ref(), &request), label);
     }
     let mut last = os::lock(&api.measurements.backup_age.0);
@@ -270,7 +272,7 @@ fn backup_age(api: &Api, label: Option<&str>) -> BackupAge {
 }
 
 fn ask_leader(api: &Api, request: &Value) -> Result<BackupsReport, NoRecentBackup> {
-    let cluster = api.node.cluster();
+    let cluster = api.node.raft().cluster();
     let leader = cluster.leader().ok_or(NoRecentBackup::NoLeader)?;
     api.peers.ask_for_backups(&leader.raft_address, request).map_err(NoRecentBackup::Unanswered)
 }

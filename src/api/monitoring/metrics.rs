@@ -42,8 +42,10 @@ fn samples_with(api: &Api, findings: &[ListedFinding]) -> Vec<Sample> {
     let problems = findings.iter().filter(|finding| finding.level == FindingLevel::Problem).count();
     let problems =
         ("problems", "Problems of the cluster, as /doctor reports them.", problems as u64);
-    let gauges =
-        gauges(&api.node.status(), api).into_iter().chain(backups(api)).chain(undo_log_gauges(api));
+    let gauges = gauges(&api.node.status().gather(), api)
+        .into_iter()
+        .chain(backups(api))
+        .chain(undo_log_gauges(api));
     let gauge = |(key, help, value)| Sample { group: None, key, help, is_gauge: true, value };
     let [held, waits] = memory::metrics(&api.requests);
     let counters = waits.into_iter().map(|row| Sample { is_gauge: false, ..gauge(row) });
@@ -224,16 +226,17 @@ fn in_base_unit(key: &str, value: u64) -> (String, String) {
 fn undo_log_gauges(api: &Api) -> [(&'static str, &'static str, u64); 2] {
     let age = api
         .node
+        .time_travel()
         .oldest_undo_point()
-        .map_or(0, |oldest| api.node.sql_time().0.saturating_sub(oldest.time));
+        .map_or(0, |oldest| api.node.database().sql_time().0.saturating_sub(oldest.time));
     [
-        ("past_bytes", "Bytes of the undo log.", api.node.undo_log().bytes()),
+        ("past_bytes", "Bytes of the undo log.", api.node.time_travel().undo_log().bytes()),
         ("past_seconds", "How far the undo log reaches back.", age.max(0).cast_unsigned() / 1000),
     ]
 }
 
 fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> {
-    let scrub = api.node.scrub_status();
+    let scrub = api.node.repairs().scrub_status();
     let last = scrub.last.as_ref();
     let findings = last.map_or(0, |last| last.findings.len());
     let is_short = u64::from(status.disk.is_short);
@@ -266,7 +269,11 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
             "1 while a file keeps writes that the cluster has lost.",
             api.node.monitor().lost_writes().is_some().into(),
         ),
-        ("pages_healed", "Damaged pages healed since the start.", api.node.pages_healed()),
+        (
+            "pages_healed",
+            "Damaged pages healed since the start.",
+            api.node.repairs().pages_healed(),
+        ),
         ("scrubs_finished", "Scrubs finished since the start.", scrub.finished),
         (
             "scrub_last_timestamp_seconds",

@@ -66,7 +66,7 @@ fn examine_settled(api: &Api) -> (Overview, Vec<ListedFinding>) {
 
 /// Probes all members, collects their reports and settings, and runs the diagnosis.
 fn examine(api: &Api, request: ReportRequest) -> (Overview, Vec<ListedFinding>) {
-    let cluster = api.node.cluster();
+    let cluster = api.node.raft().cluster();
     let all: Vec<&Member> = cluster.members.values().collect();
     let nodes = members::probe(api, &all, &cluster, ASK_MAX);
     let reachable = members::reachable(&all, &nodes);
@@ -125,10 +125,10 @@ fn reports(api: &Api, cluster: &Cluster, queried: &[&Member], request: ReportReq
     }
     Overview {
         leader: cluster.leader.clone(),
-        network_fault: api.node.network_fault(),
-        superseded: api.node.superseded(),
-        is_removed: api.node.is_removed(),
-        last_removed: api.node.last_removed(),
+        network_fault: api.node.network().fault(),
+        superseded: api.node.health().superseded(),
+        is_removed: api.node.raft().is_removed(),
+        last_removed: api.node.raft().last_removed(),
         members,
         last_hour: activity::last_hour(&hours),
         doctor: DoctorReport::default(),

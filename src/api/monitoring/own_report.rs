@@ -54,28 +54,29 @@ pub(super) fn own_report(api: &Api, request: ReportRequest) -> Value {
 
 fn report(api: &Api) -> Value {
     let not_ready = health::not_ready_reason(api);
-    let (leads, backups) = (api.node.is_leader(), api.backups());
-    let (commit, _) = api.node.progress();
-    let lacking = api.node.peers().into_iter().filter_map(|peer| {
+    let (leads, backups) = (api.node.raft().is_leader(), api.backups());
+    let (commit, _) = api.node.raft().progress();
+    let lacking = api.node.raft().peers().into_iter().filter_map(|peer| {
         Some((peer.id, commit.saturating_sub(peer.matched.filter(|index| *index > 0)?)))
     });
-    let (undo_log, oldest) = (api.node.undo_log(), api.node.oldest_undo_point());
+    let (undo_log, oldest) =
+        (api.node.time_travel().undo_log(), api.node.time_travel().oldest_undo_point());
     let report = MemberReport {
-        id: Some(api.node.cluster().id),
+        id: Some(api.node.raft().cluster().id),
         leads,
         time: Some(format_time(os::wall_clock())),
         started: format_time(api.process.start_time()),
         not_ready,
-        is_removed: api.node.is_removed(),
-        locks_hidden: leads && api.node.are_locks_hidden(),
+        is_removed: api.node.raft().is_removed(),
+        locks_hidden: leads && api.node.locks().are_hidden(),
         has_backups: backups.is_some(),
         lacking: lacking.collect(),
         disk: DiskReport {
             bytes: os::disk_bytes(api.node.folder()),
             free_bytes: os::free_bytes(api.node.folder()).ok(),
-            free_bytes_min: api.node.disk().free_bytes_min,
-            database_bytes: api.node.database_bytes(),
-            read_faults: api.node.read_faults().count,
+            free_bytes_min: api.node.disk().status().free_bytes_min,
+            database_bytes: api.node.database().bytes(),
+            read_faults: api.node.health().read_faults().count,
         },
         past: Some(UndoLogReport {
             enabled: undo_log.limits().is_on(),
@@ -84,8 +85,8 @@ fn report(api: &Api) -> Value {
             oldest_unix_ms: oldest.map(|point| point.time),
             advice: undo_log.shortening_advice(),
         }),
-        is_damaged: api.node.damage().is_some(),
-        clock_warning: api.node.sql_time().1,
+        is_damaged: api.node.health().damage().is_some(),
+        clock_warning: api.node.database().sql_time().1,
         has_users: api.users().is_some(),
         open_address: is_open(api).then(|| api.settings.http_bind_address.clone()),
         file_errors: file_errors(api),
@@ -104,7 +105,7 @@ fn report(api: &Api) -> Value {
 /// Returns the findings that only this node can detect, because they concern its host or its
 /// configuration.
 fn local_findings(api: &Api) -> Vec<Finding> {
-    let mut all = api.node.directory_findings();
+    let mut all = api.node.directory().findings();
     all.extend(api.node.monitor().removed_node_finding());
     all.extend(api.node.monitor().second_cluster_finding());
     all.extend(api.process.findings());
@@ -112,7 +113,7 @@ fn local_findings(api: &Api) -> Vec<Finding> {
     all.extend(api.all_users.file_findings());
     all.extend(cleartext_finding(api));
     all.extend(blocked_writes(&api.node));
-    for (name, _) in api.node.setting_values().overridden() {
+    for (name, _) in api.node.cluster_state().setting_values().overridden() {
         let text = format!("the cluster's setting overrides its flag -{name}");
         let fix = format!("remove the flag, or: {}", advice!("quorlite settings unset {}", name));
         all.push(Finding::new(FindingKind::FlagOverridden, &text, &fix));
@@ -127,7 +128,12 @@ fn cleartext_finding(api: &Api) -> Option<Finding> {
     let has_secrets = api.users().is_some()
         || api.settings.tls.is_some()
         || targets.iter().any(TargetSpec::has_secret)
-        || api.node.setting_values().cluster_value(Setting::CDC).is_some_and(cdc::has_secret);
+        || api
+            .node
+            .cluster_state()
+            .setting_values()
+            .cluster_value(Setting::CDC)
+            .is_some_and(cdc::has_secret);
     let text = "passwords and keys are sent to the other members unencrypted";
     // The text of release 0.6.0, which keeps the id stable.
     let essence = "passwords and keys go to the other members in the clear";

@@ -25,7 +25,7 @@ use crate::common::{duration, os};
 /// Takes a sample.
 pub(crate) fn sample_metrics(api: &Api) {
     let values = read_metrics(api).iter().map(|metric| metric.value).collect();
-    let (time, role) = (timestamp(os::wall_clock()), api.node.role());
+    let (time, role) = (timestamp(os::wall_clock()), api.node.raft().role());
     api.measurements.recent_metrics.push(Reading { time, role, values });
 }
 
@@ -34,9 +34,9 @@ fn timestamp(since_epoch: Duration) -> Timestamp {
 }
 
 fn read_metrics(api: &Api) -> Vec<Sample> {
-    let (commit, applied) = api.node.progress();
+    let (commit, applied) = api.node.raft().progress();
     let gauges = [
-        ("raft", "term", "Current term.", api.node.term()),
+        ("raft", "term", "Current term.", api.node.raft().term()),
         ("raft", "commit_index", "Last entry committed.", commit),
         ("raft", "applied_index", "Last entry applied.", applied),
         ("runtime", "resident_bytes", "Memory in use.", resident_bytes()),
@@ -102,11 +102,11 @@ pub(in crate::api) fn samples(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
     }
     let response = SamplesResponse {
-        id: call.node.cluster().id,
+        id: call.node.raft().cluster().id,
         start_time: timestamp(call.api.process.start_time()).to_string(),
         time: now.to_string(),
         collection_interval: duration::print(STEP),
-        cdc_enabled: call.node.outbox().is_some(),
+        cdc_enabled: call.node.entries().outbox().is_some(),
         values: (&read_metrics(call.api), &readings),
     };
     Ok(call.json(&response).with("Cache-Control", "no-store"))

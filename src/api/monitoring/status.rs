@@ -41,7 +41,7 @@ fn select(tree: &Value, key: &str) -> Value {
 }
 
 fn tree(api: &Api) -> Value {
-    let status = api.node.status();
+    let status = api.node.status().gather();
     let mut tree = Map::new();
     let mut put = |name: &str, value: Value| drop(tree.insert(name.to_owned(), value));
     put("build", json!({ "version": RQLITE_VERSION, "quorlite_version": VERSION }));
@@ -68,7 +68,7 @@ fn tree(api: &Api) -> Value {
 }
 
 fn sessions(api: &Api) -> Value {
-    let status = api.node.sessions();
+    let status = api.node.sessions().status();
     let limit = |limit: Option<Duration>| duration::print(limit.unwrap_or_default());
     let writer = status.lease_holder.map(|holding| {
         json!({
@@ -187,7 +187,7 @@ fn store(api: &Api, status: &Status) -> Value {
         Some(leader) if api.peers.reach_leader(LEADER_TIMEOUT) == Some(Ok(())) => leader,
         _ => "",
     };
-    let has_cdc = api.node.outbox().is_some();
+    let has_cdc = api.node.entries().outbox().is_some();
     let mut store = json!({
         "addr": raft_address(status, &status.cluster.id),
         "apply_timeout": duration::print(api.settings.apply_timeout),
@@ -213,11 +213,11 @@ fn store(api: &Api, status: &Status) -> Value {
         "raft": raft(api, status),
         "ready": status.is_caught_up
             && status.fault.is_none()
-            && api.node.damage().is_none(),
+            && api.node.health().damage().is_none(),
         "snapshot_store": snapshot_store(status),
         "sqlite3": sqlite3(&status.database),
     });
-    if let Some(copy) = api.node.incoming_copy() {
+    if let Some(copy) = api.node.raft().incoming_copy() {
         store["quorlite"]["incoming_snapshot"] =
             json!({ "from": copy.from, "received": copy.received, "bytes": copy.bytes });
     }
@@ -228,7 +228,7 @@ fn store(api: &Api, status: &Status) -> Value {
 }
 
 fn undo_log(api: &Api) -> Value {
-    let log = api.node.undo_log();
+    let log = api.node.time_travel().undo_log();
     let (limits, oldest) = (log.limits(), log.oldest());
     json!({
         "enabled": limits.is_on(),
@@ -243,7 +243,7 @@ fn undo_log(api: &Api) -> Value {
 
 /// Builds the fields that rqlite does not have.
 fn quorlite(api: &Api, status: &Status) -> Value {
-    let (sql_time, warning) = api.node.sql_time();
+    let (sql_time, warning) = api.node.database().sql_time();
     json!({
         "clock": { "sql_time": format_unix_ms(sql_time), "warning": warning },
         "disk": {
@@ -256,7 +256,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
         "fault": status.fault,
         "lost_writes": api.node.monitor().lost_writes(),
         "caught_up": status.is_caught_up,
-        "priority": api.node.priority(),
+        "priority": api.node.admin().priority(),
         "written": written(),
         "log_start_index": status.log_start.index,
         "log_start_term": status.log_start.term,
@@ -318,7 +318,7 @@ fn raft(api: &Api, status: &Status) -> Value {
 
 /// Replication state of the other members, by id.
 fn peers(api: &Api) -> Value {
-    let peers = api.node.peers().into_iter().map(|peer| {
+    let peers = api.node.raft().peers().into_iter().map(|peer| {
         let link = peer.link;
         let value = json!({
             "addr": link.address,

@@ -87,12 +87,12 @@ impl BatchSender {
         payload: &[u8],
         credentials: Option<&str>,
     ) -> BatchWriteResult {
-        if !node.is_leader()
+        if !node.raft().is_leader()
             && let Some(result) = self.forward(node, payload, credentials)
         {
             return result;
         }
-        let values = node.setting_values();
+        let values = node.cluster_state().setting_values();
         let time_max = values.time_or(Setting::WRITE_TIMEOUT, self.write_time_max);
         let batch = Batch {
             statements,
@@ -108,19 +108,26 @@ impl BatchSender {
             WriteSender { name: client.user.clone(), ..WriteSender::default() }
                 .append_to(payload.to_mut());
         }
-        let work = node.running().begin(WorkKind::Write, client);
+        let work = node.work().running().begin(WorkKind::Write, client);
         QUEUED.clone_into(&mut work.facts().detail);
         let new_foreign_keys =
             turns_keys_on(SqlEndpoint::Execute, &batch.statements).then_some(true);
         let client_options = Some(ClientOptions { new_foreign_keys, stops_on_error: false });
         let options = WriteOptions { is_queued: true, client_options, ..WriteOptions::default() };
         let answer = stats::timed_write(|| {
-            node.execute(batch, &payload, self.apply_timeout, Allowance::Usual, &options)
+            node.writes().execute(
+                node.request(),
+                batch,
+                &payload,
+                self.apply_timeout,
+                Allowance::Usual,
+                &options,
+            )
         });
         work.finish().map_err(|reason| BatchWriteError::Killed(work.killed_at(), reason))?;
         let answer = answer.map_err(|error| match error {
             ProposeError::OutcomeUnknown(reason) => {
-                stats::add(Stat::QueuedLeadershipLost, u64::from(!node.is_leader()));
+                stats::add(Stat::QueuedLeadershipLost, u64::from(!node.raft().is_leader()));
                 BatchWriteError::Unknown(reason)
             }
             ProposeError::Stopped => BatchWriteError::Lost(503, "node has stopped".to_owned()),
@@ -140,7 +147,7 @@ impl BatchSender {
     /// redirected. Its statements reach all members in the log anyway, but a login that arrived
     /// over TLS must not cross an unencrypted link, so this node vouches for the user instead.
     fn login_to_forward(&self, credentials: &str) -> Option<String> {
-        if self.has_tls && self.remote.node.cleartext_address().is_some() {
+        if self.has_tls && self.remote.node.network().cleartext_address().is_some() {
             self.users.voucher(&self.users.name_of(&Credentials::read([credentials].into_iter()))?)
         } else {
             Some(credentials.to_owned())
@@ -169,7 +176,7 @@ impl BatchSender {
         let upload = Upload::Bytes(payload, Some("application/json"));
         let options =
             ForwardOptions { timeout: FORWARD_MAX, retries: 0, is_transfer: false, watch: None };
-        let find = || self.remote.find();
+        let find = || self.remote.find(node.request());
         Some(match self.remote.forwarder.pass_on(outgoing, upload, &options, &find) {
             Passed::Here => return None,
             Passed::NoLeader => Err(no_leader(Stat::QueuedNoLeader)),

@@ -98,21 +98,21 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     call.check_pragmas(&submission.statements, result_options)?;
     if let Some(reason) =
-        call.node.monitor().wiped_member_error().or_else(|| call.node.stop_reason())
+        call.node.monitor().wiped_member_error().or_else(|| call.node.health().stop_reason())
     {
         return Ok(reply::text(503, &reason));
     }
     let has_leader = call.has(QueryFlag::NoLeader)
         || call.api.queue.has_written_lately()
-        || call.node.has_leader()
-        || !matches!(call.api.remote.find(), Lookup::Nobody);
+        || call.node.raft().has_leader()
+        || !matches!(call.api.remote.find(call.node.request()), Lookup::Nobody);
     if !has_leader {
         stats::add(Stat::LeaderNotFound, 1);
         return Ok(reply::text(503, "leader not found"));
     }
     if cleartext::is_over_tls(call.request)
-        && call.node.has_leader()
-        && let Lookup::There(leader) = call.api.remote.find()
+        && call.node.raft().has_leader()
+        && let Lookup::There(leader) = call.api.remote.find(call.node.request())
         && cleartext::must_not_send_to(call.request, call.node, &leader.raft_address)
     {
         return Ok(cleartext::refer_to(call.request, &call.api.peers, &leader));

@@ -16,7 +16,7 @@ impl RouteCall<'_, '_> {
     /// Registers the work of an authorised request.
     pub(in crate::api) fn begin_work(&self, kind: WorkKind) -> ListedWork {
         let (user, tag) = (self.api.verified_user(self.request), tag(self.request));
-        self.node.running().begin_request(kind, WorkClient { user, tag, is_node: false })
+        self.node.work().running().begin_request(kind, WorkClient { user, tag, is_node: false })
     }
 
     pub(in crate::api) fn begin_write(&self) -> ListedWork {

@@ -69,8 +69,8 @@ impl WorkAccess {
 impl WorkRequest {
     /// Lists or kills the work of `node`, as far as `access` covers it.
     pub(in crate::api) fn run(&self, node: &Handle, access: &WorkAccess) -> WorkResponse {
-        let (list, mut response) = (node.running(), WorkResponse::default());
-        let (mut all, blocker, node_id) = (list.all(), list.blocker(), node.cluster().id);
+        let (list, mut response) = (node.work().running(), WorkResponse::default());
+        let (mut all, blocker, node_id) = (list.all(), list.blocker(), node.raft().cluster().id);
         let describe = |work: &RunningWork| {
             describe(
                 work,
@@ -95,7 +95,7 @@ impl WorkRequest {
         for work in all {
             let described = describe(&work);
             let outcome =
-                if access.covers(&work) { node.kill(&work) } else { KillOutcome::Forbidden };
+                if access.covers(&work) { node.work().kill(&work) } else { KillOutcome::Forbidden };
             if outcome == KillOutcome::Killed {
                 log::info!("{}", work.refusal().unwrap_or_default());
                 response.work.push(described);
@@ -111,7 +111,7 @@ impl WorkRequest {
 /// Returns a finding for `doctor` if some work has been blocking writes for a long time. An
 /// idle transaction is not reported while no other write is waiting for it.
 pub(in crate::api) fn blocked_writes(node: &Handle) -> Option<Finding> {
-    let blocker = node.running().blocker().filter(|blocker| blocker.time >= BLOCKING_MAX)?;
+    let blocker = node.work().running().blocker().filter(|blocker| blocker.time >= BLOCKING_MAX)?;
     let is_harmless = blocker.waiting == 0 && blocker.work.facts().phase != WorkPhase::Writing;
     let fix = format!("wait for it, or roll it back: {}", blocker.advice());
     (blocker.work.is_open() && !is_harmless)

@@ -52,7 +52,7 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
     }
     all.work.sort_by_key(|work| Reverse(work.age_ms));
-    let (WorkResponse { work, in_the_way, .. }, leader) = (all, call.node.cluster().leader);
+    let (WorkResponse { work, in_the_way, .. }, leader) = (all, call.node.raft().cluster().leader);
     Ok(call.json(&json!(WorkList { work, in_the_way, leader, unknown })))
 }
 
@@ -123,7 +123,7 @@ fn ask_others(
     query: &WorkRequest,
     wait_max: Duration,
 ) -> Receiver<MemberWork> {
-    let cluster = remote.node.cluster();
+    let cluster = remote.node.raft().cluster();
     let (sender, responses) = bounded(cluster.members.len());
     for (id, member) in cluster.members.into_iter().filter(|(id, _)| *id != cluster.id) {
         let (remote, thread_sender) = (Arc::clone(remote), sender.clone());

@@ -23,11 +23,11 @@ pub(crate) fn kill_blockers_during<T>(node: Handle, flush: impl FnOnce() -> T) -
     let (_flushing, ended) = crossbeam_channel::bounded::<()>(0);
     let watch = move || {
         while ended.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
-            let Some(blocker) = node.running().blocker() else { continue };
+            let Some(blocker) = node.work().running().blocker() else { continue };
             let is_queued = blocker.work.facts().detail == QUEUED;
             if !is_queued && blocker.time >= BLOCKING_MAX && blocker.work.is_open() {
                 log::warn!("{}, and is rolled back for the stop", blocker.text());
-                node.kill(&blocker.work);
+                node.work().kill(&blocker.work);
             }
         }
     };

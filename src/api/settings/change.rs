@@ -89,7 +89,7 @@ impl RouteCall<'_, '_> {
             self.request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(TICKET_HEADER));
         }
         if is_local {
-            let id = hex::encode(self.node.cluster().id.as_bytes());
+            let id = hex::encode(self.node.raft().cluster().id.as_bytes());
             self.request
                 .headers
                 .push((TICKET_HEADER.to_owned(), format!("{} {id}", os::random_name())));
@@ -142,7 +142,12 @@ impl RouteCall<'_, '_> {
             client: Some((os::now(), self.gone())),
             ..WriteOptions::default()
         };
-        let result = self.node.change_cluster_state(&self.author(), &options, edit)?;
+        let result = self.node.cluster_state().change(
+            self.node.request(),
+            &self.author(),
+            &options,
+            edit,
+        )?;
         self.await_members();
         Ok(result)
     }

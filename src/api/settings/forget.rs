@@ -44,17 +44,17 @@ struct ForgetRequest {}
 pub(in crate::api) fn forget(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let ForgetRequest {} = call.settings_request()?;
     let api = call.api;
-    api.node.await_leader(Level::Linearizable, api.settings.apply_timeout)?;
+    api.node.leadership().await_leader(Level::Linearizable, api.settings.apply_timeout)?;
     let cut_undo_log = || {
         call.change_state(|state| {
-            let (_, applied) = api.node.progress();
+            let (_, applied) = api.node.raft().progress();
             UndoLogCutoff::set(state, applied);
             Ok(applied)
         })
     };
     // The first cutoff frees disk space. The second deletes the record of the wiped pages.
     cut_undo_log()?;
-    let wiped = call.node.wipe_database(api.settings.apply_timeout);
+    let wiped = call.node.erasing().wipe_database(call.node.request(), api.settings.apply_timeout);
     let entry = cut_undo_log()?;
     call.log_field("up_to_entry", entry);
     let mut problems = Vec::from_iter(
@@ -86,7 +86,8 @@ fn erase_on_members(api: &Api, entry: u64) -> BTreeMap<String, Vec<String>> {
         if let Some(backups) = &api.settings.backups {
             backups.hurry_archives();
         }
-        let request = json!({ "forgotten": entry, "archived": api.node.archived_entry() });
+        let request =
+            json!({ "forgotten": entry, "archived": api.node.entries().archived_entry() });
         let local_response =
             || answer_undo_log_call(&request, &api.node, &api.tickets, &api.temp_db);
         let responses = api.peers.ask_all(UNDO_LOG_CALL, &request, ERASE_MAX, &local_response);

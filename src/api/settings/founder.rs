@@ -134,14 +134,15 @@ impl FounderCopies {
     /// caller must try again later. The users are not copied, so that editing their file continues
     /// to work.
     pub(crate) fn import_at_init(&self) -> bool {
-        if !self.node.is_leader() || self.node.check_ready().is_err() {
+        if !self.node.raft().is_leader() || self.node.health().check_ready().is_err() {
             return false;
         }
         let Ok(files) = HostConfig::without_users(&self.node, self.backups.as_ref()) else {
             return false;
         };
         let changed = self.edit_copies(&|state| files.make_copies(state));
-        let begin = || self.node.begin_cluster_state(&WriteOptions::default());
+        let begin =
+            || self.node.cluster_state().begin(self.node.request(), &WriteOptions::default());
         match changed.and_then(|()| begin().map_err(StateError::Propose)) {
             Ok(()) => files.warnings.iter().for_each(|warning| log::warn!("{warning}")),
             Err(StateError::Propose(_)) => return false,
@@ -154,20 +155,25 @@ impl FounderCopies {
     }
 
     fn edit_copies(&self, edit: &dyn Fn(&mut ClusterState)) -> Result<(), StateError<ApiError>> {
-        self.node.change_cluster_state("the box of init", &WriteOptions::default(), |state| {
-            edit(state);
-            Ok(())
-        })
+        self.node.cluster_state().change(
+            self.node.request(),
+            "the box of init",
+            &WriteOptions::default(),
+            |state| {
+                edit(state);
+                Ok(())
+            },
+        )
     }
 
     /// On the founder, brings the copies up to date. Returns a warning for as long as that fails.
     pub(crate) fn update(&self) -> Option<String> {
-        if !self.node.setting_values().is_founder {
+        if !self.node.cluster_state().setting_values().is_founder {
             return None;
         }
         let mut progress = os::lock(&self.progress);
         let fixes = self.fixes_after_update(&mut progress)?;
-        let warning = (!fixes.is_empty() && self.node.cluster().members.len() > 1).then(|| {
+        let warning = (!fixes.is_empty() && self.node.raft().cluster().members.len() > 1).then(|| {
             format!(
                 "the other nodes still have the earlier targets or flags of this node, on which \
                  init was run. They are updated once a leader accepts the change. If this \
@@ -214,10 +220,10 @@ impl FounderCopies {
     /// Sends the founder's configuration to the leader, and returns `None` on failure. It may
     /// contain secrets, which is safe because the nodes of a cluster created by `init` use TLS.
     fn send_copy(&self, files: &Value) -> Option<()> {
-        let applied = if self.node.is_leader() {
+        let applied = if self.node.raft().is_leader() {
             self.apply_copy(files)?
         } else {
-            let address = self.node.cluster().leader()?.raft_address.clone();
+            let address = self.node.raft().cluster().leader()?.raft_address.clone();
             self.tickets.with_ticket(json!({ "files": files }), |request| {
                 self.peers.ask_within(&address, "founder", request, SETTINGS_ANSWER_MAX).ok()
             })?
@@ -236,7 +242,7 @@ impl FounderCopies {
 
     fn apply_copy(&self, files: &Value) -> Option<Value> {
         let files = HostConfig::deserialize(files).ok()?;
-        self.node.check_ready().ok()?;
+        self.node.health().check_ready().ok()?;
         self.edit_copies(&|state| files.update_copies(state)).ok()?;
         Some(json!(self.node.cluster_state().get().version()))
     }

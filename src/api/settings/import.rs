@@ -62,7 +62,8 @@ impl HostConfig {
             backups.reload().ok();
             backups.held().map_or(Ok(()), |error| Err(TargetError::Held(error)))?;
         }
-        let mut files = Self { values: node.setting_values().flags.clone(), ..Self::default() };
+        let mut files =
+            Self { values: node.cluster_state().setting_values().flags.clone(), ..Self::default() };
         for target in shared {
             match target.check(node.folder()) {
                 Ok(()) => files.targets.push(target),
@@ -89,7 +90,7 @@ impl HostConfig {
     /// Adds this host's effective value for each setting on which another voter differs, even if
     /// this host has no flag for it.
     fn add_contested_values(&mut self, api: &Api, members: &[MemberSettings]) {
-        let values = api.node.setting_values();
+        let values = api.node.cluster_state().setting_values();
         for setting in Setting::ALL.iter().filter(|setting| **setting != Setting::CDC) {
             let local_value = values.get(*setting);
             let text = local_value.to_string();
@@ -197,7 +198,7 @@ fn known_target(state: &ClusterState, like: &TargetSpec) -> Option<TargetSpec> {
 /// Fetches the members' settings. Returns them, with one sentence for each actual or possible
 /// difference.
 fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
-    let members = api.node.cluster().members;
+    let members = api.node.raft().cluster().members;
     let settings = api.differences.fetch(&Vec::from_iter(members.values()));
     let mut messages: Vec<_> =
         differences(&settings).into_iter().map(|finding| finding.text).collect();
@@ -221,7 +222,7 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
         call.forward_settings(&body.bytes)?;
         return import_as_leader(call, request);
     }
-    let id = call.node.cluster().id;
+    let id = call.node.raft().cluster().id;
     let is_for_another = request.node.as_ref().is_some_and(|chosen| *chosen != id);
     if is_for_another || request.files.is_some() || call.has(QueryFlag::Redirect) {
         let message = format!("node {id} imports only its own files: call the chosen node itself");

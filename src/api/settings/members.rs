@@ -82,7 +82,7 @@ impl SettingsQueries {
     /// Returns the values that are effective on this node under `state`, without secrets, so that
     /// the members can compare them.
     pub(in crate::api) fn value_summaries(&self, state: &ClusterState) -> BTreeMap<String, String> {
-        let local = self.node.setting_values();
+        let local = self.node.cluster_state().setting_values();
         let values = SettingValues::new(&local.flags, local.is_founder, state);
         let summary =
             |value: Value| if value.is_object() { cdc::summary(&value) } else { value.to_string() };
@@ -136,8 +136,8 @@ impl SettingsQueries {
 /// Fails unless the members communicate over TLS or loopback, so that secrets can be sent
 /// safely.
 pub(in crate::api) fn check_secret_transit(node: &Handle) -> Result<(), ApiError> {
-    match node.cleartext_address() {
-        Some(address) if node.cluster().members.len() > 1 => {
+    match node.network().cleartext_address() {
+        Some(address) if node.raft().cluster().members.len() > 1 => {
             let message = format!(
                 "nothing was changed: a secret would cross the network unencrypted, because \
                  the Raft address {address} has no TLS. Set -node-cert and -node-key, or \

@@ -36,7 +36,7 @@ struct RestoreSettingsRequest {
 
 pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let RestoreSettingsRequest { settings, dry_run, with_load } = call.settings_request()?;
-    let (node, users) = (&call.api.node, &call.api.all_users);
+    let (node, users) = (call.node, &call.api.all_users);
     let (is_own, mut state) =
         (settings.belong_to(node), ClusterState::clone(&node.cluster_state().get()));
     let (mut changes, mut ticket) = (Vec::new(), None);

@@ -126,7 +126,7 @@ impl TargetRollout {
             *target = target.with_same_disk(request["same_disk"][position].as_bool());
         }
         let (backups, step) = (self.backups.as_ref()?, TrialStep::read(request)?);
-        let node = self.node.cluster().id;
+        let node = self.node.raft().cluster().id;
         Some(json!(TargetTrial::run(backups, &targets, &step, [request["trial"].as_str()?, &node])))
     }
 

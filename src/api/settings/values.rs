@@ -46,14 +46,14 @@ pub(super) fn validate(name: &str, raw_value: &Value) -> Result<Value, ApiError>
 fn row(node: &Handle, setting: Setting) -> ListedSetting {
     let (value, source) = if setting == Setting::FOREIGN_KEYS {
         let is_set = overrides_foreign_keys(&node.cluster_state().get());
-        let source = match (is_set, node.has_foreign_keys()) {
+        let source = match (is_set, node.foreign_keys().are_enforced()) {
             (false, false) => "default",
-            (false, true) if node.wants_foreign_keys() => "flag",
+            (false, true) if node.foreign_keys().are_wanted() => "flag",
             _ => "cluster",
         };
-        (node.has_foreign_keys().into(), source)
+        (node.foreign_keys().are_enforced().into(), source)
     } else {
-        let values = node.setting_values();
+        let values = node.cluster_state().setting_values();
         (redacted(&values.get(setting)), values.source(setting))
     };
     ListedSetting { name: setting.name.to_owned(), value, source: source.to_owned() }
@@ -61,7 +61,7 @@ fn row(node: &Handle, setting: Setting) -> ListedSetting {
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of a route")]
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let values = call.node.setting_values();
+    let values = call.node.cluster_state().setting_values();
     let all = Setting::ALL.iter().copied().chain([Setting::FOREIGN_KEYS]);
     let mut settings: Vec<_> = all.map(|setting| row(call.node, setting)).collect();
     settings.sort_by(|first, second| first.name.cmp(&second.name));
@@ -90,7 +90,10 @@ pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
         Ok(())
     })?;
     if setting == Setting::FOREIGN_KEYS {
-        call.node.set_foreign_keys(record.value.as_bool()).map_err(ApiError::from)?;
+        call.node
+            .foreign_keys()
+            .set(call.node.request(), record.value.as_bool())
+            .map_err(ApiError::from)?;
     }
     let settings = vec![row(call.node, setting)];
     Ok(call.json(&json!(SettingList { settings, warnings: Vec::new() })))
@@ -107,7 +110,7 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     call.change_state(|state| Ok(state.remove::<ClusterValue>(setting.name)))?;
     if setting == Setting::FOREIGN_KEYS {
-        call.node.set_foreign_keys(None).map_err(ApiError::from)?;
+        call.node.foreign_keys().set(call.node.request(), None).map_err(ApiError::from)?;
     }
     let (name, default) = (setting.name, setting.default_value().to_string());
     let mut warnings = Vec::new();
@@ -128,11 +131,11 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
 /// Waits until the CDC endpoint has received the events of all writes that were acknowledged before
 /// the request.
 fn await_delivery(call: &RouteCall<'_, '_>) -> Result<(), EarlyReturn> {
-    let ready = call.node.await_leader(Level::Linearizable, DELIVERY_MAX);
+    let ready = call.node.leadership().await_leader(Level::Linearizable, DELIVERY_MAX);
     ready.map_err(|_| {
         ApiError::NotDone("nothing was changed: no leader is ready. Try again".into())
     })?;
-    let Some(outbox) = call.node.outbox() else { return Ok(()) };
+    let Some(outbox) = call.node.entries().outbox() else { return Ok(()) };
     let (end, began) = (outbox.end(), Instant::now());
     loop {
         let backlog = outbox.backlog();

@@ -41,7 +41,7 @@ pub(in crate::api) fn sql(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     let mut job = call.job(READ_BYTES)?;
     let errors: Result<Vec<_>, ReadError> = job.run(|| {
-        statements.iter().map(|statement| call.node.syntax_error(&statement.sql)).collect()
+        statements.iter().map(|statement| call.node.reads().syntax_error(&statement.sql)).collect()
     });
     if let Some(shortage) = job.shortage() {
         return Ok(refusal(shortage));

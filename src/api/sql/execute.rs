@@ -68,7 +68,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
     }
     // `/db/request?level=none` stays on a follower until it turns out to write.
-    if mode.level == Level::None && !call.node.is_leader() {
+    if mode.level == Level::None && !call.node.raft().is_leader() {
         let body = ForwardBody::AsJson(&payload);
         call.forward_unless_leader(body, ForwardKind::Data(result_options))?;
     }
@@ -99,7 +99,14 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     // This blocks until the write is committed or has failed. Meanwhile, `/ps` lists it.
     let written = stats::timed_write(|| {
         let work = call.begin_write();
-        let answer = call.node.execute(batch, &payload, wait_max, allowance, &write_options);
+        let answer = call.node.writes().execute(
+            call.node.request(),
+            batch,
+            &payload,
+            wait_max,
+            allowance,
+            &write_options,
+        );
         let caution = if write_options.key.is_some() { OTHER_ATTEMPTS } else { "" };
         work.finish().map_err(|reason| ProposeError::killed(reason + caution)).and(answer)
     });
@@ -163,7 +170,7 @@ pub(in crate::api) fn request(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return write(call, submission, mode);
     }
     let mut job = call.job(0)?;
-    let is_read_only = job.run(|| call.node.is_read_only(&submission.statements));
+    let is_read_only = job.run(|| call.node.reads().is_read_only(&submission.statements));
     // Only a temporary shortage is refused here. A statement that can never be compiled within the
     // memory limit does not count as a read, and fails as a write.
     if job.shortage() == Some(MemoryShortage::Busy) {

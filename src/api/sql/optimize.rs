@@ -26,8 +26,14 @@ pub(in crate::api) fn optimize(call: &mut RouteCall<'_, '_>) -> RouteResult {
         sender.append_to(&mut payload);
     }
     let (work, wait_max) = (call.begin_write(), call.api.settings.apply_timeout);
-    let answer =
-        call.node.execute(batch, &payload, wait_max, Allowance::Usual, &WriteOptions::default());
+    let answer = call.node.writes().execute(
+        call.node.request(),
+        batch,
+        &payload,
+        wait_max,
+        Allowance::Usual,
+        &WriteOptions::default(),
+    );
     let answer = work.finish().map_err(ProposeError::killed).and(answer)?;
     let mut tables = 0;
     for (position, outcome) in answer.outcomes.iter().enumerate() {

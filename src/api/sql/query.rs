@@ -104,18 +104,19 @@ pub(super) fn begin_read(
     };
     let gone = call.gone();
     // Count before reading, or entries applied after the read began would go unreported.
-    let unapplied = if level == Level::None { call.node.unapplied() } else { 0 };
+    let unapplied = if level == Level::None { call.node.raft().unapplied() } else { 0 };
     let mut job = call.job(READ_BYTES)?;
-    let reading = match job.run(|| call.node.begin_query(&query, &gone)) {
-        Ok(reading) => reading,
-        Err(ReadError::NotLeader) if work.finish().is_ok() => return Ok(None),
-        Err(error) => {
-            return Err(reply::with_unapplied(
-                call.fail_results(error.into(), result_options),
-                unapplied,
-            ));
-        }
-    };
+    let reading =
+        match job.run(|| call.node.reads().begin_query(call.node.request(), &query, &gone)) {
+            Ok(reading) => reading,
+            Err(ReadError::NotLeader) if work.finish().is_ok() => return Ok(None),
+            Err(error) => {
+                return Err(reply::with_unapplied(
+                    call.fail_results(error.into(), result_options),
+                    unapplied,
+                ));
+            }
+        };
     let shows_index = call.has(QueryFlag::RaftIndex);
     let responder = QueryResponder {
         reading,
@@ -133,6 +134,6 @@ pub(super) fn level(call: &RouteCall<'_, '_>) -> Level {
     if let params::RequestedLevel::Fixed(level) = call.params.level {
         return level;
     }
-    let is_voter = call.node.cluster().own().is_none_or(|member| member.is_voter);
+    let is_voter = call.node.raft().cluster().own().is_none_or(|member| member.is_voter);
     if is_voter { Level::Weak } else { Level::None }
 }

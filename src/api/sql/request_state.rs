@@ -28,7 +28,7 @@ pub(in crate::api) fn turns_keys_on(endpoint: SqlEndpoint, statements: &[Stateme
 /// Returns the settings with which each request starts.
 pub(in crate::api) fn new_request_settings(node: &Handle) -> NewRequestSettings {
     NewRequestSettings {
-        foreign_keys: Some(node.has_foreign_keys()),
+        foreign_keys: Some(node.foreign_keys().are_enforced()),
         recursive_triggers: has_recursive_triggers(),
     }
 }

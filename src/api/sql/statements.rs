@@ -45,7 +45,7 @@ pub(super) fn submission(
     mode: RequestMode,
 ) -> Result<Submission, Reply> {
     let body = if call.request.method == Method::Get { None } else { Some(call.body()?) };
-    if mode.level != Level::None && !call.node.is_leader() {
+    if mode.level != Level::None && !call.node.raft().is_leader() {
         let sent = body.as_ref().map_or(&[][..], |body| &body.bytes);
         call.forward_within_budget(sent, ForwardKind::Data(mode.result_options))?;
     }

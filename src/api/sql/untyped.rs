@@ -28,6 +28,7 @@ pub(super) fn choose_types(
     }
     let choose = |statement| -> Result<Statement, ApiError> {
         call.node
+            .reads()
             .with_types(statement, call.api.settings.apply_timeout)?
             .map_err(ApiError::InResults)
     };

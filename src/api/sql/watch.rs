@@ -77,7 +77,7 @@ fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> Rou
     let is_forwarded = call.params.origin == RequestOrigin::Node;
     // A follower may have applied a change before the leader has, and it forwards only one run for
     // each change. The leader must therefore catch up first.
-    if is_forwarded && call.node.wait_applied(call.params.timeout() / 2).is_err() {
+    if is_forwarded && call.node.raft().wait_applied(call.params.timeout() / 2).is_err() {
         return Ok(reply::busy(BEHIND));
     }
     if call.request.header("If-None-Match").is_none() {
@@ -94,7 +94,7 @@ fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> Rou
     let wait = if is_forwarded { wait.min(call.params.timeout() / 2) } else { wait };
     let (deadline, mut is_first) = (os::now() + wait.min(WAIT_MAX), true);
     loop {
-        let (seen, worked) = (call.node.read_version(), os::thread_time());
+        let (seen, worked) = (call.node.reads().read_version(), os::thread_time());
         let reply = run_once(call, &submission, mode)?;
         let is_unchanged = reply.status == UNCHANGED;
         // A client whose result is already outdated on arrival will ask again immediately, so it is
@@ -112,7 +112,7 @@ fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> Rou
         is_first = false;
         loop {
             let left = deadline.saturating_duration_since(os::now());
-            let has_changed = call.node.await_change(seen, left.min(CHECK_EVERY))?;
+            let has_changed = call.node.reads().await_change(seen, left.min(CHECK_EVERY))?;
             if call.request.client.is_gone() {
                 return Err(ReadError::ClientGone.into());
             } else if has_changed || left.is_zero() {
@@ -146,7 +146,10 @@ fn read_statements(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Result<Su
 
 /// Sleeps until `until` regardless of changes, unless the client disconnects or the node stops.
 fn pause(call: &RouteCall<'_, '_>, until: Instant) {
-    while os::now() < until && !call.request.client.is_gone() && !call.node.changes().is_ended() {
+    while os::now() < until
+        && !call.request.client.is_gone()
+        && !call.node.reads().changes().is_ended()
+    {
         std::thread::sleep(until.saturating_duration_since(os::now()).min(CHECK_EVERY));
     }
 }
@@ -158,7 +161,7 @@ fn run_once(
     mode: RequestMode,
 ) -> RouteResult {
     let mode = RequestMode { started: Instant::now(), ..mode };
-    if mode.level != Level::None && !call.node.is_leader() {
+    if mode.level != Level::None && !call.node.raft().is_leader() {
         let (job, body) = (call.job(FORWARD_BYTES)?, ForwardBody::AsJson(&submission.payload));
         if let Err(response) =
             call.forward_unless_leader(body, ForwardKind::Data(mode.result_options))
@@ -190,7 +193,7 @@ fn run_once(
     };
     if status == 200 {
         reply = reply.with("ETag", tag).with("Cache-Control", "no-store");
-        let ago = call.node.locks_replaced_ago().map(|ago| ago.as_millis().to_string());
+        let ago = call.node.locks().replaced_ago().map(|ago| ago.as_millis().to_string());
         reply.headers.extend(ago.map(|ago| (REPLACED_HEADER, ago.into())));
     }
     Ok(call.served(reply::with_unapplied(reply, unapplied)))

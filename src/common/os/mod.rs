@@ -51,7 +51,7 @@ pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec, notify_supervisor};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
 pub(crate) use send_window::SendWindow;
-pub(crate) use spin::SpinWait;
+pub(crate) use spin::{SharedSpinWait, SpinWait};
 pub use threads::{
     Activity, lock, lower_priority, spawn, spawn_owner, spawn_with_stack, thread_id, yield_priority,
 };

@@ -83,6 +83,30 @@ impl SpinWait {
     }
 }
 
+/// Like [`SpinWait`], for a place at which several threads wait for the same kind of event.
+#[derive(Debug, Default)]
+pub(crate) struct SharedSpinWait {
+    was_short: AtomicBool,
+}
+
+impl SharedSpinWait {
+    /// Returns the first result of `poll`, or else that of `sleep`.
+    pub(crate) fn wait<T>(
+        &self,
+        mut poll: impl FnMut() -> Option<T>,
+        sleep: impl FnOnce() -> T,
+    ) -> T {
+        let was_short = self.was_short.load(Ordering::Relaxed);
+        let mut spin = SpinWait { was_short };
+        let result = spin.wait(&mut (), |()| poll(), |()| sleep());
+        // Storing only a change keeps the threads from competing for the cache line.
+        if spin.was_short != was_short {
+            self.was_short.store(spin.was_short, Ordering::Relaxed);
+        }
+        result
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -110,7 +110,7 @@ impl CdcThread {
     ) -> io::Result<Self> {
         let service =
             config.service_id.as_ref().map(|id| format!(r#""service_id":{},"#, json!(id)));
-        let id = json!(node.cluster().id);
+        let id = json!(node.raft().cluster().id);
         let head = format!(r#"{{{}"node_id":{id},"#, service.unwrap_or_default());
         let (stop, health) = (Stop::default(), Mutex::default());
         let shared = Arc::new(DeliveryState { config, node, outbox, stop, health });
@@ -139,7 +139,7 @@ impl CdcThread {
         json!({
             "endpoint": config.endpoint.describe(),
             "service_id": config.service_id,
-            "is_leader": node.is_leader(),
+            "is_leader": node.raft().is_leader(),
             "high_watermark": backlog.delivered.index,
             "queue_bytes": backlog.bytes,
             "queue_bytes_max": config.capture.wanted.bytes_max,
@@ -152,8 +152,8 @@ impl CdcThread {
 impl DeliveryState {
     /// Whether the node still has this endpoint and this outbox.
     fn is_current(&self) -> bool {
-        self.node.outbox().is_some_and(|outbox| Arc::ptr_eq(&outbox, &self.outbox))
-            && self.node.setting_values().get(Setting::CDC) == self.config.json
+        self.node.entries().outbox().is_some_and(|outbox| Arc::ptr_eq(&outbox, &self.outbox))
+            && self.node.cluster_state().setting_values().get(Setting::CDC) == self.config.json
     }
 }
 
@@ -178,12 +178,12 @@ impl Delivery {
                     log::debug!("a restart will repeat change events: {error}");
                 }
             }
-            if !node.is_leader() {
+            if !node.raft().is_leader() {
                 self.follow(backlog.is_empty);
             } else if backlog.is_empty {
                 outbox.wait(IDLE_MAX);
-            } else if led_term != Some(node.term()) {
-                led_term = Some(node.term());
+            } else if led_term != Some(node.raft().term()) {
+                led_term = Some(node.raft().term());
                 self.voters().iter().for_each(|voter| self.fetch_position(voter));
             } else if let Err(error) = self.lead(backlog.delivered) {
                 self.stall(error.to_string(), IDLE_MAX);
@@ -196,7 +196,7 @@ impl Delivery {
         if is_empty {
             return self.shared.outbox.wait(IDLE_MAX);
         }
-        if let Some(leader) = self.shared.node.cluster().leader() {
+        if let Some(leader) = self.shared.node.raft().cluster().leader() {
             self.fetch_position(leader);
         }
         self.pause(self.shared.config.watermark_interval, false);
@@ -312,7 +312,7 @@ impl Delivery {
 
     /// Returns the other voters, beginning with the one that responded last.
     fn voters(&self) -> Vec<Member> {
-        let cluster = self.shared.node.cluster();
+        let cluster = self.shared.node.raft().cluster();
         let mut voters: Vec<Member> = cluster.members.into_values().collect();
         voters.retain(|member| member.is_voter && member.id != cluster.id);
         voters.sort_by_cached_key(|member| member.id != self.source);
@@ -334,7 +334,7 @@ impl Delivery {
         let began = os::now();
         while let Some(left) = time.checked_sub(os::since(began))
             && !stop.is_set()
-            && node.is_leader() == was_leader
+            && node.raft().is_leader() == was_leader
         {
             std::thread::sleep(left.min(POLL_EVERY));
         }

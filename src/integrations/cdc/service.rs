@@ -56,15 +56,17 @@ impl CdcService {
     }
 
     fn start_thread(&self) -> io::Result<()> {
-        let Some(outbox) = self.node.outbox() else { return Ok(()) };
-        let config =
-            match (self.node.setting_values().cluster_value(Setting::CDC), &self.flag_config) {
-                (Some(value), _) if value.is_object() => {
-                    Arc::new(CdcConfig::from_setting(value).map_err(io::Error::other)?)
-                }
-                (None, Some(config)) => Arc::clone(config),
-                _ => return Ok(()),
-            };
+        let Some(outbox) = self.node.entries().outbox() else { return Ok(()) };
+        let config = match (
+            self.node.cluster_state().setting_values().cluster_value(Setting::CDC),
+            &self.flag_config,
+        ) {
+            (Some(value), _) if value.is_object() => {
+                Arc::new(CdcConfig::from_setting(value).map_err(io::Error::other)?)
+            }
+            (None, Some(config)) => Arc::clone(config),
+            _ => return Ok(()),
+        };
         // With `-cdc-config`, the memory was already set aside at startup.
         let bytes = if self.flag_config.is_some() { 0 } else { memory::scaled(CDC_BYTES) };
         let thread = CdcThread::start(config, self.node.clone(), outbox, Arc::clone(&self.ask))?;
@@ -79,9 +81,9 @@ impl CdcService {
         {
             return thread.status();
         }
-        let Some(outbox) = self.node.outbox() else { return Value::Null };
+        let Some(outbox) = self.node.entries().outbox() else { return Value::Null };
         json!({
-            "endpoint": describe(&self.node.setting_values().get(Setting::CDC)),
+            "endpoint": describe(&self.node.cluster_state().setting_values().get(Setting::CDC)),
             "queue_bytes": outbox.backlog().bytes,
             "error": *lock(&self.failure),
         })

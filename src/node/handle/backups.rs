@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::{Handle, HandleInner};
+use super::health::Health;
+use super::raft::RaftStatus;
 use crate::common::memory::{self, Reservation};
 use crate::common::os;
 use crate::common::util::streams::ReaderWithPermit;
@@ -31,8 +32,10 @@ use crate::engine::query::readers::Readers;
 use crate::engine::run::connection;
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::running;
-use crate::node::messages::{WriterMessage, ask};
+use crate::node::identity::monitor::IdentityMonitor;
+use crate::node::messages::{NodeChannels, WriterMessage, ask};
 use crate::node::requests::{Backup, BackupError, BackupHead, Format};
+use crate::node::shared::SharedState;
 use crate::node::status::BackupsStatus;
 use crate::replication::raft::EntryId;
 
@@ -86,15 +89,6 @@ struct BackupSource {
     tag: String,
 }
 
-/// Tracks the running backups.
-pub(in crate::node) struct BackupTracker {
-    snapshots: OpenSnapshots,
-    /// The number of existing `BackupSlot` permits.
-    running: Arc<AtomicUsize>,
-    /// The number in the name of the next vacuumed copy's temporary file.
-    next_name: AtomicU64,
-}
-
 /// A permit for one running backup, released on drop.
 pub(super) struct BackupSlot {
     running: Arc<AtomicUsize>,
@@ -107,25 +101,44 @@ impl Drop for BackupSlot {
     }
 }
 
-impl BackupTracker {
-    pub(in crate::node) fn new(snapshots: OpenSnapshots) -> Self {
-        Self { snapshots, running: Arc::default(), next_name: AtomicU64::new(0) }
-    }
-
-    pub(super) fn status(&self) -> BackupsStatus {
-        let snapshots = self.snapshots.status();
-        BackupsStatus {
-            running: snapshots.pinned,
-            oldest_age: snapshots.oldest.unwrap_or_default(),
-            ended: snapshots.ended,
-            wal_bytes_max: snapshots.limits.wal_bytes_max,
-            age_max: snapshots.limits.age_max,
-            free_bytes_min: snapshots.limits.free_bytes_min,
-        }
-    }
+/// Pins snapshots of the database, and streams a limited number of them as backups.
+pub struct Backups {
+    shared: Arc<SharedState>,
+    /// The queue of the writer thread.
+    writer: Sender<WriterMessage>,
+    readers: Arc<Readers>,
+    monitor: Arc<IdentityMonitor>,
+    raft: Arc<RaftStatus>,
+    health: Arc<Health>,
+    snapshots: OpenSnapshots,
+    /// The number of existing `BackupSlot` permits.
+    running: Arc<AtomicUsize>,
+    /// The number in the name of the next vacuumed copy's temporary file.
+    next_name: AtomicU64,
 }
 
-impl Handle {
+impl Backups {
+    pub(super) fn new(
+        channels: &NodeChannels,
+        readers: &Arc<Readers>,
+        monitor: &Arc<IdentityMonitor>,
+        raft: &Arc<RaftStatus>,
+        health: &Arc<Health>,
+        snapshots: OpenSnapshots,
+    ) -> Self {
+        Self {
+            shared: Arc::clone(&channels.shared),
+            writer: channels.writer_queue.clone(),
+            readers: Arc::clone(readers),
+            monitor: Arc::clone(monitor),
+            raft: Arc::clone(raft),
+            health: Arc::clone(health),
+            snapshots,
+            running: Arc::default(),
+            next_name: AtomicU64::new(0),
+        }
+    }
+
     /// Takes a snapshot and starts streaming a backup of it.
     pub fn backup(&self, format: &Format, compress: bool) -> Result<Backup, BackupError> {
         self.backup_of(None, format, compress)
@@ -138,7 +151,7 @@ impl Handle {
         format: &Format,
         compress: bool,
     ) -> Result<Backup, BackupError> {
-        start(self, earlier, format, compress).map(|(backup, _)| backup)
+        self.start(earlier, format, compress).map(|(backup, _)| backup)
     }
 
     /// Like [`Self::backup`], but the stream begins at byte `offset` of the database file. The
@@ -152,12 +165,12 @@ impl Handle {
         journal: Journal,
         offset: u64,
     ) -> Result<Option<Backup>, BackupError> {
-        let slot = slot(&self.inner, BUFFER_BYTES)?;
+        let slot = self.slot(BUFFER_BYTES)?;
         let format = match journal {
             Journal::Wal => Format::Binary,
             Journal::Delete => Format::Delete,
         };
-        let BackupSource { snapshot, tag } = source(self, earlier, &format, false)?;
+        let BackupSource { snapshot, tag } = self.source(earlier, &format, false)?;
         if !is_strong_tag(&tag) {
             return Ok(None);
         }
@@ -174,127 +187,160 @@ impl Handle {
         format: &Format,
         compress: bool,
     ) -> Result<BackupHead, BackupError> {
-        let BackupSource { snapshot, tag } = source(self, earlier, format, compress)?;
+        let BackupSource { snapshot, tag } = self.source(earlier, format, compress)?;
         let is_exact = matches!(format, Format::Binary | Format::Delete) && !compress;
         Ok(BackupHead { id: snapshot.at(), tag, length: is_exact.then(|| snapshot.bytes()) })
     }
 
     /// Takes a snapshot of the current database for the caller to copy.
     pub fn take_snapshot(&self) -> Result<Content, String> {
-        refuse_damaged(self).map_err(|error| error.to_string())?;
-        let snapshot = take_snapshot(&self.inner).map_err(|error| error.to_string())?;
-        Ok(content(self, snapshot))
+        self.refuse_damaged().map_err(|error| error.to_string())?;
+        let snapshot = self.pin().map_err(|error| error.to_string())?;
+        Ok(self.content(snapshot))
     }
 
     /// Returns the content tag that a backup taken now would have.
     pub fn content_tag(&self) -> String {
         // Avoid pinning a snapshot, which would write to disk because readers record their position
         // in the WAL index.
-        let disk = self.inner.shared.writer.disk();
-        content_tag(self, disk.changed, disk.changed_seed)
+        let disk = self.shared.writer.disk();
+        self.tag_after(disk.changed, disk.changed_seed)
     }
-}
 
-/// Fails if the data is damaged or absent, because a backup of it could be mistaken for a good one.
-fn refuse_damaged(node: &Handle) -> Result<(), BackupError> {
-    node.awaited_data().map_or(Ok(()), |reason| Err(BackupError::Failed(reason)))?;
-    node.await_rebuild(Duration::MAX);
-    node.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
-}
-
-/// Takes a snapshot and starts streaming a backup of it. Also returns the snapshot's chain
-/// checksum, which identifies its pages.
-pub(super) fn start(
-    node: &Handle,
-    earlier: Option<&EarlierState>,
-    format: &Format,
-    compress: bool,
-) -> Result<(Backup, Option<u64>), BackupError> {
-    // A dump reserves its own memory, which includes the buffers.
-    let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
-    let slot = slot(&node.inner, if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
-    let BackupSource { snapshot, tag } = source(node, earlier, format, compress)?;
-    let (id, chain) = (snapshot.at(), snapshot.applied_state().chain);
-    let (length, source) = stream(node, snapshot, format)?;
-    let (length, source): (_, Box<dyn io::Read + Send>) =
-        if compress { (None, Box::new(compress::compress(source)?)) } else { (length, source) };
-    let source = Box::new(ReaderWithPermit(source, slot));
-    Ok((Backup { id, tag, length, source }, chain))
-}
-
-/// Opens the `earlier` state, or else takes a snapshot of the live database, and builds the
-/// backup's tag.
-fn source(
-    node: &Handle,
-    earlier: Option<&EarlierState>,
-    format: &Format,
-    compress: bool,
-) -> Result<BackupSource, BackupError> {
-    if let Some(state) = earlier {
-        let snapshot = snapshot::Snapshot::open_immutable(&state.path, state.entry)?;
-        return Ok(BackupSource { snapshot, tag: tag(&state.tag, format, compress) });
+    /// Fails if the data is damaged or absent, because a backup of it could be mistaken for a good
+    /// one.
+    fn refuse_damaged(&self) -> Result<(), BackupError> {
+        self.health.awaited_data().map_or(Ok(()), |reason| Err(BackupError::Failed(reason)))?;
+        self.health.await_rebuild(Duration::MAX);
+        self.health.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
     }
-    refuse_damaged(node)?;
-    let live = content(node, take_snapshot(&node.inner)?);
-    let uncompared = if live.snapshot.applied_state().has_chain() { "" } else { UNCOMPARED };
-    Ok(BackupSource { tag: tag(&live.tag, format, compress) + uncompared, snapshot: live.snapshot })
-}
 
-pub(super) fn content(node: &Handle, snapshot: snapshot::Snapshot) -> Content {
-    let AppliedState { changed, changed_seed, .. } = *snapshot.applied_state();
-    Content { snapshot, tag: content_tag(node, changed, changed_seed) }
-}
-
-/// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
-fn content_tag(node: &Handle, changed: EntryId, seed: u64) -> String {
-    DataVersion::tag(&node.cluster_name(), changed, seed)
-}
-
-/// Acquires a permit for one backup and reserves `bytes` of memory. Concurrent backups are limited
-/// because each needs threads and about 0.5 MB, and slows the others.
-pub(super) fn slot(node: &HandleInner, bytes: u64) -> Result<BackupSlot, BackupError> {
-    let mut slot = BackupSlot { running: Arc::clone(&node.backups.running), memory: None };
-    let max = node.monitor.settings.backups_max;
-    if slot.running.fetch_add(1, Ordering::AcqRel) >= max {
-        let text = format!("{max} backups are being sent already; try again later");
-        return Err(BackupError::Busy(text));
+    /// Takes a snapshot and starts streaming a backup of it. Also returns the snapshot's chain
+    /// checksum, which identifies its pages.
+    pub(super) fn start(
+        &self,
+        earlier: Option<&EarlierState>,
+        format: &Format,
+        compress: bool,
+    ) -> Result<(Backup, Option<u64>), BackupError> {
+        // A dump reserves its own memory, which includes the buffers.
+        let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
+        let slot = self.slot(if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
+        let BackupSource { snapshot, tag } = self.source(earlier, format, compress)?;
+        let (id, chain) = (snapshot.at(), snapshot.applied_state().chain);
+        let (length, source) = self.stream(snapshot, format)?;
+        let (length, source): (_, Box<dyn io::Read + Send>) =
+            if compress { (None, Box::new(compress::compress(source)?)) } else { (length, source) };
+        let source = Box::new(ReaderWithPermit(source, slot));
+        Ok((Backup { id, tag, length, source }, chain))
     }
-    slot.memory =
-        memory::reserve(bytes).map_err(|shortage| BackupError::Busy(shortage.to_string()))?;
-    Ok(slot)
-}
 
-/// Returns the backup's length, if known in advance, and its stream.
-fn stream(
-    node: &Handle,
-    snapshot: snapshot::Snapshot,
-    format: &Format,
-) -> io::Result<(Option<u64>, Box<dyn io::Read + Send>)> {
-    let journal = match format {
-        Format::Binary => Journal::Wal,
-        Format::Delete => Journal::Delete,
-        Format::Vacuum => {
-            let number = node.inner.backups.next_name.fetch_add(1, Ordering::Relaxed);
-            let name = format!("vacuum-{number}");
-            let margin = os::margin(node.folder(), FREE_BYTES_MIN);
-            let copy = vacuum::vacuum(
-                snapshot,
-                node.folder(),
-                &name,
-                margin,
-                node.space(),
-                running::not_killed_check(),
-            )?;
-            return Ok((Some(copy.length()), Box::new(copy)));
+    /// Opens the `earlier` state, or else takes a snapshot of the live database, and builds the
+    /// backup's tag.
+    fn source(
+        &self,
+        earlier: Option<&EarlierState>,
+        format: &Format,
+        compress: bool,
+    ) -> Result<BackupSource, BackupError> {
+        if let Some(state) = earlier {
+            let snapshot = snapshot::Snapshot::open_immutable(&state.path, state.entry)?;
+            return Ok(BackupSource { snapshot, tag: tag(&state.tag, format, compress) });
         }
-        Format::Sql { tables } => {
-            let selection =
-                if tables.is_empty() { Selection::All } else { Selection::Tables(tables.clone()) };
-            return Ok((None, Box::new(dump::dump(snapshot, selection)?)));
+        self.refuse_damaged()?;
+        let live = self.content(self.pin()?);
+        let uncompared = if live.snapshot.applied_state().has_chain() { "" } else { UNCOMPARED };
+        Ok(BackupSource {
+            tag: tag(&live.tag, format, compress) + uncompared,
+            snapshot: live.snapshot,
+        })
+    }
+
+    pub(super) fn content(&self, snapshot: snapshot::Snapshot) -> Content {
+        let AppliedState { changed, changed_seed, .. } = *snapshot.applied_state();
+        Content { snapshot, tag: self.tag_after(changed, changed_seed) }
+    }
+
+    /// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
+    fn tag_after(&self, changed: EntryId, seed: u64) -> String {
+        DataVersion::tag(&self.raft.cluster_name(), changed, seed)
+    }
+
+    /// Acquires a permit for one backup and reserves `bytes` of memory. Concurrent backups are
+    /// limited because each needs threads and about 0.5 MB, and slows the others.
+    pub(super) fn slot(&self, bytes: u64) -> Result<BackupSlot, BackupError> {
+        let mut slot = BackupSlot { running: Arc::clone(&self.running), memory: None };
+        let max = self.monitor.settings.backups_max;
+        if slot.running.fetch_add(1, Ordering::AcqRel) >= max {
+            let text = format!("{max} backups are being sent already; try again later");
+            return Err(BackupError::Busy(text));
         }
-    };
-    let bytes = snapshot.bytes();
-    Ok((Some(bytes), Box::new(Pages::uniform(snapshot, journal, 0)?)))
+        slot.memory =
+            memory::reserve(bytes).map_err(|shortage| BackupError::Busy(shortage.to_string()))?;
+        Ok(slot)
+    }
+
+    /// Returns the backup's length, if known in advance, and its stream.
+    fn stream(
+        &self,
+        snapshot: snapshot::Snapshot,
+        format: &Format,
+    ) -> io::Result<(Option<u64>, Box<dyn io::Read + Send>)> {
+        let journal = match format {
+            Format::Binary => Journal::Wal,
+            Format::Delete => Journal::Delete,
+            Format::Vacuum => {
+                let number = self.next_name.fetch_add(1, Ordering::Relaxed);
+                let name = format!("vacuum-{number}");
+                let dir = &self.monitor.settings.directory;
+                let margin = os::margin(dir, FREE_BYTES_MIN);
+                let copy = vacuum::vacuum(
+                    snapshot,
+                    dir,
+                    &name,
+                    margin,
+                    &self.shared.space,
+                    running::not_killed_check(),
+                )?;
+                return Ok((Some(copy.length()), Box::new(copy)));
+            }
+            Format::Sql { tables } => {
+                let selection = if tables.is_empty() {
+                    Selection::All
+                } else {
+                    Selection::Tables(tables.clone())
+                };
+                return Ok((None, Box::new(dump::dump(snapshot, selection)?)));
+            }
+        };
+        let bytes = snapshot.bytes();
+        Ok((Some(bytes), Box::new(Pages::uniform(snapshot, journal, 0)?)))
+    }
+
+    /// Pins the database as of the last applied entry, even if it is damaged.
+    pub(in crate::node) fn pin(&self) -> Result<snapshot::Snapshot, SnapshotError> {
+        self.pin_by(|connection, reply| WriterMessage::Snapshot { connection, reply })
+    }
+
+    /// Like [`Self::pin`], with the caller's `message` to the writer thread.
+    pub(in crate::node) fn pin_by<T>(
+        &self,
+        message: impl FnOnce(SnapshotConnection, oneshot::Sender<Result<T, Fault>>) -> WriterMessage,
+    ) -> Result<T, SnapshotError> {
+        take_snapshot_by(&self.readers, &self.writer, message)
+    }
+
+    pub(super) fn status(&self) -> BackupsStatus {
+        let snapshots = self.snapshots.status();
+        BackupsStatus {
+            running: snapshots.pinned,
+            oldest_age: snapshots.oldest.unwrap_or_default(),
+            ended: snapshots.ended,
+            wal_bytes_max: snapshots.limits.wal_bytes_max,
+            age_max: snapshots.limits.age_max,
+            free_bytes_min: snapshots.limits.free_bytes_min,
+        }
+    }
 }
 
 /// Returns the content tag followed by the format.
@@ -318,15 +364,6 @@ fn tag(content: &str, format: &Format, compress: bool) -> String {
 /// Whether all backups with this tag have the same bytes, and not only the same content.
 pub(crate) fn is_strong_tag(tag: &str) -> bool {
     !tag.ends_with(COMPRESSED) && !tag.ends_with(UNCOMPARED)
-}
-
-pub(in crate::node) fn take_snapshot(
-    node: &HandleInner,
-) -> Result<snapshot::Snapshot, SnapshotError> {
-    take_snapshot_by(&node.readers, &node.writer, |connection, reply| WriterMessage::Snapshot {
-        connection,
-        reply,
-    })
 }
 
 /// Opens a connection and has the writer thread begin a read transaction on it.

@@ -8,15 +8,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Handle, writes};
+use crossbeam_channel::Sender;
+
+use super::disk::Disk;
+use super::health::Health;
+use super::leadership::Leadership;
+use super::raft::RaftStatus;
+use super::writes;
 use crate::common::os;
 use crate::common::settings::{
     ClusterState, STATE_BYTES_MAX, SettingValues, SharedClusterState, StateChange,
 };
-use crate::node::messages::WriterMessage;
+use crate::node::identity::monitor::IdentityMonitor;
+use crate::node::messages::{NodeChannels, WriterMessage};
 use crate::node::proposals::{WriteOptions, WriterRequest};
+use crate::node::request_context::RequestContext;
 use crate::node::requests::ProposeError;
-use crate::node::settings::ClusterSettings;
+use crate::node::shared::SharedState;
 
 /// How long a caller waits for a majority's confirmation, or for a writer that a fault has stalled.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -35,26 +43,51 @@ pub(crate) enum StateError<E> {
     Propose(ProposeError),
 }
 
-impl Handle {
+/// Reads and changes the replicated map of users, backup targets, named settings and locks.
+pub(crate) struct StateStore {
+    shared: Arc<SharedState>,
+    /// The queue of the writer thread.
+    writer: Sender<WriterMessage>,
+    monitor: Arc<IdentityMonitor>,
+    raft: Arc<RaftStatus>,
+    health: Arc<Health>,
+    leadership: Arc<Leadership>,
+    disk: Arc<Disk>,
+}
+
+impl StateStore {
+    pub(super) fn new(
+        channels: &NodeChannels,
+        monitor: &Arc<IdentityMonitor>,
+        raft: &Arc<RaftStatus>,
+        health: &Arc<Health>,
+        leadership: &Arc<Leadership>,
+        disk: &Arc<Disk>,
+    ) -> Self {
+        Self {
+            shared: Arc::clone(&channels.shared),
+            writer: channels.writer_queue.clone(),
+            monitor: Arc::clone(monitor),
+            raft: Arc::clone(raft),
+            health: Arc::clone(health),
+            leadership: Arc::clone(leadership),
+            disk: Arc::clone(disk),
+        }
+    }
+
     /// The state as of the last entry that this node has applied.
-    pub(crate) fn cluster_state(&self) -> SharedClusterState {
-        self.inner.shared.writer.cluster_state.clone()
+    pub(crate) fn get(&self) -> Arc<ClusterState> {
+        self.shared.writer.cluster_state.get()
     }
 
-    /// How this node reaches the other members.
-    pub(crate) fn cluster_settings(&self) -> &ClusterSettings {
-        &self.inner.monitor.settings.cluster
-    }
-
-    /// Returns the Raft address of a member to which secrets must not be sent, if there is one.
-    pub(crate) fn cleartext_address(&self) -> Option<String> {
-        let mut addresses = self.cluster().members.into_values().map(|member| member.raft_address);
-        addresses.find(|address| self.cluster_settings().would_expose(address))
+    /// Returns a view that follows the state, and does not keep the node alive.
+    pub(crate) fn shared(&self) -> SharedClusterState {
+        self.shared.writer.cluster_state.clone()
     }
 
     /// The named settings that are in effect on this node.
     pub(crate) fn setting_values(&self) -> Arc<SettingValues> {
-        self.inner.shared.writer.setting_values.get()
+        self.shared.writer.setting_values.get()
     }
 
     /// Changes the state on the leader, and returns once the change is committed and applied on
@@ -63,15 +96,16 @@ impl Handle {
     /// `edit` may run several times. If it fails or changes nothing, its result is returned only
     /// after confirming that it saw the current settings. Each changed setting is logged with
     /// `author`.
-    pub(crate) fn change_cluster_state<T, E>(
+    pub(crate) fn change<T, E>(
         &self,
+        request: &RequestContext,
         author: &str,
         options: &WriteOptions,
         mut edit: impl FnMut(&mut ClusterState) -> Result<T, E>,
     ) -> Result<T, StateError<E>> {
         let began = os::now();
         loop {
-            let before = self.cluster_state().get();
+            let before = self.get();
             let mut after = ClusterState::clone(&before);
             let result = edit(&mut after).map_err(StateError::Refused);
             let is_final = if result.is_err() || after == *before {
@@ -79,7 +113,7 @@ impl Handle {
             } else if after.encode().len() > STATE_BYTES_MAX.max(before.encode().len()) {
                 return Err(StateError::TooLarge);
             } else {
-                let proposed = self.propose_change(before.change_to(&after), options);
+                let proposed = self.propose_change(request, before.change_to(&after), options);
                 log_change(author, &proposed, &before.describe_change_to(&after));
                 match proposed {
                     Err(ProposeError::Transferring) if os::since(began) < WAIT_MAX => {
@@ -96,45 +130,42 @@ impl Handle {
     }
 
     /// Creates the cluster state unless it exists.
-    pub(crate) fn begin_cluster_state(&self, options: &WriteOptions) -> Result<(), ProposeError> {
+    pub(crate) fn begin(
+        &self,
+        request: &RequestContext,
+        options: &WriteOptions,
+    ) -> Result<(), ProposeError> {
         let empty = ClusterState::default();
-        if !self.cluster_state().get().has_begun() {
-            self.propose_change(empty.change_to(&empty), options)?;
+        if !self.get().has_begun() {
+            self.propose_change(request, empty.change_to(&empty), options)?;
         }
         Ok(())
     }
 
-    /// Whether this node has joined a cluster that has settings, and has not received them yet. The
-    /// node may already have some of the data, but not the users that protect it.
-    pub(crate) fn awaits_settings(&self) -> bool {
-        !self.inner.shared.is_caught_up()
-            && self.cluster_state().get().settings_version()
-                < self.inner.monitor.join_state.identity().settings_at_join()
-    }
-
     /// Whether `state` has the latest committed settings. Confirms the leadership with a majority.
     fn is_current(&self, state: &ClusterState) -> Result<bool, ProposeError> {
-        self.confirm_lead(WAIT_MAX).map_err(|_| ProposeError::NotLeader)?;
-        self.wait_applied(WAIT_MAX).map_err(ProposeError::NotReady)?;
-        Ok(state.settings_version() == self.cluster_state().get().settings_version())
+        self.leadership.confirm_lead(WAIT_MAX).map_err(|_| ProposeError::NotLeader)?;
+        self.raft.wait_applied(WAIT_MAX).map_err(ProposeError::NotReady)?;
+        Ok(state.settings_version() == self.get().settings_version())
     }
 
     /// Proposes `change` and waits for the outcome. Returns false if another change came first.
     fn propose_change(
         &self,
+        request: &RequestContext,
         change: StateChange,
         options: &WriteOptions,
     ) -> Result<bool, ProposeError> {
-        if let Some(reason) = self.monitor().wiped_member_error() {
+        if let Some(reason) = self.monitor.wiped_member_error() {
             return Err(ProposeError::NotReady(reason));
         }
-        self.open_reserve_if_short()?;
-        let _permit = self.inner.shared.request_gate.enter();
-        self.check_fault(false)?;
+        self.disk.open_reserve_if_short()?;
+        let _permit = self.shared.request_gate.enter(request.admission());
+        self.health.check_fault(false)?;
         let (reply, answer) = oneshot::channel();
-        let request = WriterRequest::for_state_change(change, reply, options.clone());
-        self.inner.writer.send(WriterMessage::Run(request)).map_err(|_| ProposeError::Stopped)?;
-        Ok(writes::wait(self, &answer, WAIT_MAX)?.index > 0)
+        let write = WriterRequest::for_state_change(change, reply, options.clone());
+        self.writer.send(WriterMessage::Run(write)).map_err(|_| ProposeError::Stopped)?;
+        Ok(writes::wait(&self.shared, request, &answer, WAIT_MAX)?.index > 0)
     }
 }
 

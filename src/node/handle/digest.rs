@@ -6,33 +6,21 @@
 //! depend on [`dump::TEXT_VERSION`].
 
 use std::io::{self, Read as _};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 
-use super::backups::{self, SnapshotError};
-use super::{Handle, HandleInner};
+use super::backups::{Backups, SnapshotError};
 use crate::common::util::hex;
 use crate::engine::export::dump::{self, Selection};
 use crate::engine::export::snapshot::Snapshot;
-use crate::node::messages::{SnapshotAt, WriterMessage};
+use crate::node::messages::{NodeChannels, SnapshotAt, WriterMessage};
 use crate::node::requests::DigestError;
-use crate::node::shared::NotApplied;
+use crate::node::shared::{NotApplied, SharedState};
 use crate::replication::raft::{EntryId, Index};
 
 const CHUNK_BYTES: usize = 64 << 10;
-
-impl Handle {
-    /// Waits up to `wait_max` for `index` to be applied, then digests the current database.
-    pub fn digest(&self, index: Index, wait_max: Duration) -> Result<Digest, DigestError> {
-        let shared = &self.inner.shared;
-        shared.wait_applied(index, wait_max).map_err(|error| match error {
-            NotApplied::TimedOut => DigestError::TooEarly { applied: shared.writer.applied() },
-            NotApplied::Stopping => DigestError::Stopped,
-        })?;
-        Digest::compute(&self.inner, &|| backups::take_snapshot(&self.inner))
-    }
-}
 
 /// A digest of the database as of one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,27 +35,47 @@ pub struct Digest {
     pub bytes: u64,
 }
 
-impl Digest {
+/// Computes digests of the database.
+pub struct Digests {
+    shared: Arc<SharedState>,
+    backups: Arc<Backups>,
+}
+
+impl Digests {
+    pub(super) fn new(channels: &NodeChannels, backups: &Arc<Backups>) -> Self {
+        Self { shared: Arc::clone(&channels.shared), backups: Arc::clone(backups) }
+    }
+
+    /// Waits up to `wait_max` for `index` to be applied, then digests the current database.
+    pub fn current(&self, index: Index, wait_max: Duration) -> Result<Digest, DigestError> {
+        let shared = &self.shared;
+        shared.wait_applied(index, wait_max).map_err(|error| match error {
+            NotApplied::TimedOut => DigestError::TooEarly { applied: shared.writer.applied() },
+            NotApplied::Stopping => DigestError::Stopped,
+        })?;
+        self.compute(&|| self.backups.pin())
+    }
+
     /// Digests the database at exactly `index`, even if it is known to be damaged. Uses the current
     /// state if `index` has already passed or is not reached in time.
     pub(in crate::node) fn at(
-        node: &HandleInner,
+        &self,
         index: Index,
         wait_max: Duration,
-    ) -> Result<Self, DigestError> {
+    ) -> Result<Digest, DigestError> {
         let until = Instant::now() + wait_max;
         let message = |connection, reply| {
             WriterMessage::SnapshotAt(SnapshotAt { index, until, connection, reply })
         };
-        Self::compute(node, &|| backups::take_snapshot_by(&node.readers, &node.writer, message))
+        self.compute(&|| self.backups.pin_by(message))
     }
 
     fn compute(
-        node: &HandleInner,
+        &self,
         take_snapshot: &dyn Fn() -> Result<Snapshot, SnapshotError>,
-    ) -> Result<Self, DigestError> {
+    ) -> Result<Digest, DigestError> {
         // The permit reserves 0 bytes, because a dump reserves its own memory.
-        let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
+        let _slot = self.backups.slot(0).map_err(DigestError::Backup)?;
         let pinned = take_snapshot().map_err(|error| DigestError::Backup(error.into()))?;
         let failed = |error: io::Error| DigestError::Backup(error.into());
         let (id, changed) = (pinned.at(), pinned.applied_state().changed);
@@ -76,7 +84,7 @@ impl Digest {
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut bytes = 0;
         loop {
-            if node.shared.is_stopping() {
+            if self.shared.is_stopping() {
                 return Err(DigestError::Stopped);
             }
             let count = source.read(&mut chunk).map_err(failed)?;
@@ -86,6 +94,6 @@ impl Digest {
             hash.update(&chunk[..count]);
             bytes += count as u64;
         }
-        Ok(Self { id, changed, sha256: hex::encode(&hash.finalize()), bytes })
+        Ok(Digest { id, changed, sha256: hex::encode(&hash.finalize()), bytes })
     }
 }

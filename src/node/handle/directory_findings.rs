@@ -7,32 +7,52 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::{Access, access, statvfs};
 
-use super::Handle;
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os::fs::{self, File};
 use crate::common::util::advice::{absolute, advice};
 use crate::engine::files::mark::Mark;
 use crate::engine::files::wal;
+use crate::engine::query::readers::Readers;
+use crate::replication::storage::Reader;
 
 /// A checkpoint, a backup and a load each create a few files, so this threshold leaves the operator
 /// time to act.
 const FREE_INODES_MIN: u64 = 100;
 
-impl Handle {
-    pub(crate) fn directory_findings(&self) -> Vec<Finding> {
+/// Inspects the data directory without changing it.
+pub(crate) struct DirectoryChecks {
+    /// The data directory.
+    dir: PathBuf,
+    readers: Arc<Readers>,
+    /// Reads the Raft log.
+    log: Reader,
+}
+
+impl DirectoryChecks {
+    pub(super) fn new(dir: &Path, readers: &Arc<Readers>, log: &Reader) -> Self {
+        Self { dir: dir.to_owned(), readers: Arc::clone(readers), log: log.clone() }
+    }
+
+    /// Whether the `init` or `join` command has set this node up.
+    pub(crate) fn is_set_up(&self) -> bool {
+        fs::is_dir(&self.dir.join("setup"))
+    }
+
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         // Check first that the directory was not replaced, because its files would then look
         // deleted.
-        fs::confirm_directory(self.folder());
-        let all = [read_only(self.folder()), few_inodes(self.folder()), self.deleted_file()];
+        fs::confirm_directory(&self.dir);
+        let all = [read_only(&self.dir), few_inodes(&self.dir), self.deleted_file()];
         all.into_iter().flatten().collect()
     }
 
     /// Reports a database file, WAL or log segment that was deleted while the node is using it.
     fn deleted_file(&self) -> Option<Finding> {
-        let (database, handles) = (self.inner.readers.path(), deleted_open_files());
+        let (database, handles) = (self.readers.path(), deleted_open_files());
         let mut deleted = vec![database.clone(), wal::path_of(&database)];
         deleted.retain(|path| handle_of(path, &handles).is_some());
         // A load removes the old files after it has written the checkpoint record (`Mark`), but
@@ -41,7 +61,7 @@ impl Handle {
         if !deleted.is_empty() && Mark::read(dir).is_ok_and(|mark| mark.path(dir) != database) {
             deleted.clear();
         }
-        deleted.extend(self.inner.log.deleted_segment());
+        deleted.extend(self.log.deleted_segment());
         let fix = match &deleted[..] {
             [] => return None,
             // No checkpoint completes without the database file, so the log still has everything

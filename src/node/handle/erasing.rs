@@ -1,13 +1,19 @@
-//! The `Handle` methods that remove deleted data from the database's pages and from this node's
-//! files, for `quorlite history --forget`.
+//! Removes deleted data from the database's pages and from this node's files, for `quorlite history
+//! --forget`.
 
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::Handle;
+use crossbeam_channel::Sender;
+
+use super::database::LocalDatabase;
+use super::writes::Writes;
 use crate::engine::run::outcome::StatementResult;
-use crate::node::messages::{WriterMessage, ask};
+use crate::node::messages::{NodeChannels, WriterMessage, ask};
 use crate::node::obstacles::{self, Obstacle};
 use crate::node::proposals::WriteOptions;
+use crate::node::request_context::RequestContext;
 use crate::node::requests::Allowance;
 use crate::replication::command::{Batch, Statement, Value};
 use crate::replication::raft::Index;
@@ -24,22 +30,51 @@ const CLEANUPS: &str = "\
 /// effect of its own.
 const WIPE_LABEL: &str = "PRAGMA secure_delete";
 
-impl Handle {
+/// Removes deleted data from the database's pages and from this node's files.
+pub(crate) struct Erasing {
+    /// The queue of the writer thread.
+    writer: Sender<WriterMessage>,
+    /// The data directory.
+    dir: PathBuf,
+    database: Arc<LocalDatabase>,
+    writes: Arc<Writes>,
+}
+
+impl Erasing {
+    pub(super) fn new(
+        channels: &NodeChannels,
+        dir: &Path,
+        database: &Arc<LocalDatabase>,
+        writes: &Arc<Writes>,
+    ) -> Self {
+        Self {
+            writer: channels.writer_queue.clone(),
+            dir: dir.to_owned(),
+            database: Arc::clone(database),
+            writes: Arc::clone(writes),
+        }
+    }
+
     /// Removes deleted values from the pages of the database, on all members. Needs the leader.
-    pub(crate) fn wipe_database(&self, wait_max: Duration) -> Result<(), String> {
+    pub(crate) fn wipe_database(
+        &self,
+        request: &RequestContext,
+        wait_max: Duration,
+    ) -> Result<(), String> {
         let run = |sql: &str, wipes: bool| {
             let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
             let payload = serde_json::json!([sql]).to_string();
             let options = WriteOptions { wipes, ..WriteOptions::default() };
             let answer = self
-                .execute(batch, payload.as_bytes(), wait_max, Allowance::Reserve, &options)
+                .writes
+                .execute(request, batch, payload.as_bytes(), wait_max, Allowance::Reserve, &options)
                 .map_err(|error| error.to_string())?;
             match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
                 Some(StatementResult::Failed(reason)) => Err(format!("{sql}: {reason}")),
                 _ => Ok(()),
             }
         };
-        let cleanups = self.inner.query(&[Statement::plain(CLEANUPS)]);
+        let cleanups = self.database.query(&[Statement::plain(CLEANUPS)]);
         for rows in cleanups.map_err(|error| error.to_string())? {
             for value in &rows.values {
                 if let Value::Text(sql) = value {
@@ -50,16 +85,11 @@ impl Handle {
         run(WIPE_LABEL, true)
     }
 
-    /// The last entry that all of this node's archives have, or 0.
-    pub(crate) fn archived_entry(&self) -> Index {
-        self.inner.shared.unarchived.archived().unwrap_or(0)
-    }
-
     /// Makes one attempt to erase this node's files up to the undo log's cutoff, and returns what
-    /// remains. `archived` is the leader's [`Self::archived_entry`].
+    /// remains. `archived` is the last entry that all of the leader's archives have.
     pub(crate) fn erase_files(&self, archived: Index) -> Vec<Obstacle> {
-        let erased = ask(&self.inner.writer, |reply| WriterMessage::Erase { archived, reply });
-        let copies = obstacles::find_copies(self.folder())
+        let erased = ask(&self.writer, |reply| WriterMessage::Erase { archived, reply });
+        let copies = obstacles::find_copies(&self.dir)
             .unwrap_or_else(|error| vec![Obstacle::Disk(error.to_string())]);
         erased.unwrap_or(Err(Obstacle::Behind)).err().into_iter().chain(copies).collect()
     }

@@ -4,24 +4,46 @@
 //! waiting on its behalf. The free functions are called by the thread that has submitted a write,
 //! so that it notices a kill. Work can no longer be killed once it has begun to commit.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Handle;
+use crossbeam_channel::Sender;
+
 use crate::engine::running::{self, KillOutcome, RunningWork, WorkList, WorkPhase};
-use crate::node::messages::WriterMessage;
+use crate::node::messages::{NodeChannels, WriterMessage};
 use crate::node::requests::{Answer, ProposeError};
+use crate::node::sessions::table::Sessions;
+use crate::node::shared::SharedState;
 
 /// How long killed work may take to end by itself. After that, its connection is closed if the work
 /// is blocked on that connection.
 const WAKE_AFTER: Duration = Duration::from_millis(300);
+
 /// How long a kill waits for the work to end. A single SQLite step or a disk operation can take
 /// longer.
 const END_WAIT_MAX: Duration = Duration::from_secs(1);
+
 const POLL_EVERY: Duration = Duration::from_millis(2);
 
-impl Handle {
+/// Lists the running work, and kills it.
+pub(crate) struct WorkControl {
+    shared: Arc<SharedState>,
+    /// The queue of the writer thread.
+    writer: Sender<WriterMessage>,
+    sessions: Arc<Sessions>,
+}
+
+impl WorkControl {
+    pub(super) fn new(channels: &NodeChannels) -> Self {
+        Self {
+            shared: Arc::clone(&channels.shared),
+            writer: channels.writer_queue.clone(),
+            sessions: Arc::clone(&channels.sessions),
+        }
+    }
+
     pub(crate) fn running(&self) -> &WorkList {
-        &self.inner.shared.running
+        &self.shared.running
     }
 
     /// Kills `work` and waits briefly for it to end. Killed work never commits, even if it ends
@@ -33,11 +55,11 @@ impl Handle {
         }
         // Wake the writer thread, which may be asleep with an open transaction.
         let reply = crossbeam_channel::bounded(1).0;
-        self.inner.writer.try_send(WriterMessage::Ping { reply }).ok();
+        self.writer.try_send(WriterMessage::Ping { reply }).ok();
         while self.running().all().iter().any(|other| other.id == work.id) {
             let waited = began.elapsed();
-            self.inner.sessions.drop_killed();
-            self.inner.shared.writer.wake_all();
+            self.sessions.drop_killed();
+            self.shared.writer.wake_all();
             let facts = work.facts();
             if facts.phase == WorkPhase::Running || waited >= WAKE_AFTER {
                 facts.waker.iter().for_each(|wake| wake(facts.phase));

@@ -11,9 +11,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use super::{Handle, HandleInner};
 use crate::common::os::{Activity, fs};
-use crate::node::messages::{ConsensusEvent, WriterMessage};
+use crate::node::messages::{ConsensusEvent, NodeChannels, WriterMessage};
 use crate::node::shared::SharedState;
 
 /// The thread that failed a liveness check.
@@ -40,9 +39,8 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// Creates a checker for `node`.
-    pub fn of(node: &Handle) -> Self {
-        let HandleInner { events, writer: orders, shared, .. } = &*node.inner;
+    pub(super) fn new(channels: &NodeChannels) -> Self {
+        let NodeChannels { events, writer_queue: orders, shared, .. } = channels;
         let (events, orders, shared) = (events.clone(), orders.clone(), Arc::clone(shared));
         Self {
             events,

@@ -1,289 +1,399 @@
-//! `Handle`, the interface through which the HTTP API and the background jobs use a running node.
+//! The interface through which the HTTP API and the background jobs use a running node.
+//!
+//! Each submodule defines one narrow handle, which owns the queues and the state that its job
+//! needs. The main ones are `writes`, `reads`, `sessions` and `backups`. `Handle` builds them and
+//! hands them out, and a caller that needs only one or two keeps just those.
 //!
 //! A method either sends a message to the thread that owns the state (the consensus, writer or
 //! scrub thread) and waits for the reply, or reads shared state and the database on the caller's
 //! thread. Reads therefore do not queue behind the writer.
-//!
-//! The submodules add methods by topic. The main ones are `writes`, `reads`, `sessions` and
-//! `backups`.
 
-mod admin;
+pub(super) mod admin;
 pub(super) mod backups;
 pub(super) mod cluster_state;
+mod commits;
+pub(super) mod database;
 pub(super) mod digest;
 mod directory_findings;
-mod entries;
+pub(super) mod disk;
+pub(super) mod entries;
 mod erasing;
+mod foreign_keys;
+pub(super) mod health;
+pub(super) mod history;
 mod killing;
+pub(super) mod leadership;
 pub(super) mod liveness;
+pub(super) mod loads;
 mod locks;
-pub(super) mod mirror;
+mod mirror;
+pub(super) mod previous;
+pub(super) mod raft;
 pub(super) mod reads;
-mod rebuild;
-mod repair;
+pub(super) mod repair;
 pub(super) mod routes;
 mod sessions;
-mod status;
-mod time_travel;
-pub(super) mod undo;
+pub(super) mod status;
+pub(super) mod time_travel;
 mod write_hold;
 pub(super) mod writes;
 
-use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
+use std::path::Path;
+use std::sync::Arc;
 
-use crossbeam_channel::Sender;
-
-use self::backups::BackupTracker;
+use self::admin::Admin;
+use self::backups::Backups;
+use self::cluster_state::StateStore;
+use self::commits::CommitSearch;
+use self::database::LocalDatabase;
+use self::digest::Digests;
+use self::directory_findings::DirectoryChecks;
+use self::disk::Disk;
+use self::entries::AppliedEntries;
+use self::erasing::Erasing;
+use self::foreign_keys::ForeignKeys;
+use self::health::Health;
+use self::history::History;
+use self::killing::WorkControl;
+use self::leadership::Leadership;
+use self::liveness::Pulse;
+use self::loads::Loads;
+use self::locks::Locks;
+use self::mirror::Mirrors;
+use self::previous::PreviousDatabase;
+use self::raft::RaftStatus;
+use self::reads::Reads;
+use self::repair::Repairs;
+use self::routes::Network;
+use self::sessions::SessionHost;
+use self::status::StatusReports;
+use self::time_travel::TimeTravel;
+use self::write_hold::WriteHolds;
+use self::writes::Writes;
 use super::consensus::EventSender;
 use super::identity::monitor::IdentityMonitor;
 use super::loads::UploadStore;
-use super::messages::{ConsensusEvent, ScrubTask, WriterMessage, ask};
+use super::messages::NodeChannels;
 use super::request_context::RequestContext;
-use super::sessions::table::Sessions;
-use super::shared::{ChangeNotifier, NotApplied, SharedState};
-use super::snapshot_transfers::IncomingCopy;
-use super::status::{Cluster, DiskStatus, PeerStatus, SharedScrub, Status};
-use crate::engine::query::readers::{Gone, QueryOptions, ReadError, Readers};
+use super::settings::ClusterSettings;
+use crate::engine::export::snapshot::OpenSnapshots;
+use crate::engine::query::readers::Readers;
 use crate::engine::run::connection::Pragmas;
-use crate::engine::run::outcome::{Rows, StatementResult};
-use crate::replication::command::Statement;
-use crate::replication::raft::Index;
 use crate::replication::storage::Reader;
+use crate::replication::transport::LocalNode;
 
-/// A cloneable handle to the running node.
+/// A cloneable bundle of the narrow handles to a running node.
 #[derive(Clone)]
 pub struct Handle {
-    pub(super) inner: Arc<HandleInner>,
-    /// The request on whose behalf this handle writes.
-    pub(super) request: Arc<RequestContext>,
+    parts: Arc<Parts>,
+    request: Arc<RequestContext>,
 }
 
-pub(super) struct HandleInner {
-    /// The queue of the consensus thread.
-    pub(super) events: Sender<ConsensusEvent>,
-    /// Handles an event on the caller's thread if possible, which avoids waiting for the consensus
-    /// thread to wake.
+/// The narrow handles, in one allocation so that a `Handle` is cheap to clone.
+struct Parts {
+    channels: NodeChannels,
+    readers: Arc<Readers>,
+    monitor: Arc<IdentityMonitor>,
+    raft: Arc<RaftStatus>,
+    health: Arc<Health>,
+    leadership: Arc<Leadership>,
+    database: Arc<LocalDatabase>,
+    disk: Arc<Disk>,
+    admin: Arc<Admin>,
+    cluster_state: Arc<StateStore>,
+    locks: Arc<Locks>,
+    writes: Arc<Writes>,
+    reads: Arc<Reads>,
+    foreign_keys: Arc<ForeignKeys>,
+    loads: Arc<Loads>,
+    sessions: Arc<SessionHost>,
+    commits: Arc<CommitSearch>,
+    backups: Arc<Backups>,
+    digests: Arc<Digests>,
+    entries: Arc<AppliedEntries>,
+    mirrors: Arc<Mirrors>,
+    history: Arc<History>,
+    previous: Arc<PreviousDatabase>,
+    time_travel: Arc<TimeTravel>,
+    write_holds: Arc<WriteHolds>,
+    erasing: Arc<Erasing>,
+    work: Arc<WorkControl>,
+    repairs: Arc<Repairs>,
+    network: Arc<Network>,
+    status: Arc<StatusReports>,
+    directory: Arc<DirectoryChecks>,
+}
+
+/// What the start of a node has opened, to be divided among the narrow handles.
+pub(super) struct Resources {
+    pub(super) channels: NodeChannels,
     pub(super) consensus: EventSender,
-    pub(super) writer: Sender<WriterMessage>,
-    pub(super) shared: Arc<SharedState>,
     pub(super) readers: Arc<Readers>,
-    pub(super) sessions: Arc<Sessions>,
-    /// Whether this node was started with `-fk`.
-    pub(super) has_foreign_keys_flag: bool,
-    pub(super) backups: BackupTracker,
-    pub(super) loads: UploadStore,
-    /// Reads the Raft log.
+    pub(super) monitor: Arc<IdentityMonitor>,
+    pub(super) transport: Arc<LocalNode>,
     pub(super) log: Reader,
-    /// The queue of the scrub thread.
-    pub(super) tasks: Sender<ScrubTask>,
-    pub(super) scrub: Mutex<SharedScrub>,
-    pub(super) monitor: IdentityMonitor,
-    /// The write connection's pragmas at startup. Later entries may change some of them.
+    pub(super) uploads: UploadStore,
+    pub(super) snapshots: OpenSnapshots,
     pub(super) writer_pragmas: Pragmas,
-    pub(super) transport: Arc<crate::replication::transport::LocalNode>,
-    /// The length of one Raft tick.
-    pub(super) tick: Duration,
 }
 
-/// The reason why an internal query returned no result set.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum InternalQueryError {
-    #[error("{0}")]
-    NotRun(ReadError),
-    /// The statement failed with this message from SQLite.
-    #[error("{0}")]
-    Failed(String),
-    #[error("no rows")]
-    NoRows,
-}
-
-impl HandleInner {
-    /// Runs internal queries on one read connection.
-    pub(super) fn query(&self, queries: &[Statement]) -> Result<Vec<Rows>, InternalQueryError> {
-        let never_gone: Gone = Arc::new(|| false);
-        let outcomes = self.readers.query(queries, &QueryOptions::default(), &never_gone);
-        let outcomes = outcomes.map_err(InternalQueryError::NotRun)?.into_iter();
-        let rows = outcomes.map(|outcome| match outcome.result {
-            StatementResult::Rows(rows) => Ok(rows),
-            StatementResult::Failed(text) => Err(InternalQueryError::Failed(text)),
-            StatementResult::Written { .. } => Err(InternalQueryError::NoRows),
-        });
-        rows.collect()
+impl Parts {
+    /// Builds each handle after those that it uses.
+    fn new(resources: Resources) -> Self {
+        let Resources { channels, consensus, readers, monitor, transport, .. } = resources;
+        let Resources { log, uploads, snapshots, writer_pragmas, .. } = resources;
+        let (dir, tick) = (&monitor.settings.directory, monitor.settings.tick());
+        let has_fk = monitor.settings.foreign_keys;
+        let body_refs = Arc::clone(&uploads.body_refs);
+        let raft = Arc::new(RaftStatus::new(&channels, &monitor));
+        let health = Arc::new(Health::new(&channels, &readers, &monitor, &transport, &raft));
+        let leadership = Arc::new(Leadership::new(&channels, consensus, &raft, &health));
+        let database = Arc::new(LocalDatabase::new(&channels, &readers));
+        let disk = Arc::new(Disk::new(&channels));
+        let cluster_state =
+            Arc::new(StateStore::new(&channels, &monitor, &raft, &health, &leadership, &disk));
+        let locks = Arc::new(Locks::new(&channels, &readers, &monitor, &database, &cluster_state));
+        let writes = Arc::new(Writes::new(&channels, &health, &disk, &locks));
+        let reads = Arc::new(Reads::new(
+            &channels,
+            &readers,
+            &transport,
+            tick,
+            &health,
+            &leadership,
+            &writes,
+        ));
+        let backups =
+            Arc::new(Backups::new(&channels, &readers, &monitor, &raft, &health, snapshots));
+        let entries = Arc::new(AppliedEntries::new(&channels, &log, &body_refs, &backups));
+        Self {
+            admin: Arc::new(Admin::new(&channels)),
+            foreign_keys: Arc::new(ForeignKeys::new(&channels, has_fk, &database, &writes)),
+            loads: Arc::new(Loads::new(&channels, uploads, &raft, &health, &database, &writes)),
+            sessions: Arc::new(SessionHost::new(&channels, &readers, &raft, &health, &leadership)),
+            commits: Arc::new(CommitSearch::new(&channels, &log, &raft, &leadership, &reads)),
+            digests: Arc::new(Digests::new(&channels, &backups)),
+            mirrors: Arc::new(Mirrors::new(&channels, &log, &raft, &backups, &entries)),
+            history: Arc::new(History::new(&channels, &log, &database)),
+            previous: Arc::new(PreviousDatabase::new(&readers, &leadership)),
+            time_travel: Arc::new(TimeTravel::new(&channels, dir, &backups)),
+            write_holds: Arc::new(WriteHolds::new(&channels)),
+            erasing: Arc::new(Erasing::new(&channels, dir, &database, &writes)),
+            work: Arc::new(WorkControl::new(&channels)),
+            repairs: Arc::new(Repairs::new(&channels, &readers, &raft)),
+            network: Arc::new(Network::new(&channels, &monitor, &transport, &raft)),
+            status: Arc::new(StatusReports::new(
+                &channels,
+                &readers,
+                dir,
+                writer_pragmas,
+                &raft,
+                &database,
+                &backups,
+            )),
+            directory: Arc::new(DirectoryChecks::new(dir, &readers, &log)),
+            raft,
+            health,
+            leadership,
+            database,
+            disk,
+            cluster_state,
+            locks,
+            writes,
+            reads,
+            backups,
+            entries,
+            channels,
+            readers,
+            monitor,
+        }
     }
 }
 
 impl Handle {
-    /// Returns a handle with a new request context. All writes of that request must use it.
-    pub(crate) fn for_request(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), request: Arc::default() }
+    pub(super) fn new(resources: Resources) -> Self {
+        Self { parts: Arc::new(Parts::new(resources)), request: Arc::default() }
     }
 
+    /// Returns a handle with a new request context.
+    pub(crate) fn for_request(&self) -> Self {
+        Self { parts: Arc::clone(&self.parts), request: Arc::default() }
+    }
+
+    /// The context of the request that this handle serves. All of its writes must receive it.
     pub(crate) fn request(&self) -> &RequestContext {
         &self.request
     }
 
+    /// The data directory.
+    pub fn folder(&self) -> &Path {
+        &self.parts.monitor.settings.directory
+    }
+
+    /// How this node reaches the other members.
+    pub(crate) fn cluster_settings(&self) -> &ClusterSettings {
+        &self.parts.monitor.settings.cluster
+    }
+
+    /// The queues and the shared state, for the node's own threads.
+    pub(super) fn channels(&self) -> &NodeChannels {
+        &self.parts.channels
+    }
+
     /// Returns the monitor of this node's cluster identity, which also runs the commands that
     /// change it.
-    pub(crate) fn monitor(&self) -> &IdentityMonitor {
-        &self.inner.monitor
+    pub(crate) fn monitor(&self) -> &Arc<IdentityMonitor> {
+        &self.parts.monitor
     }
 
     /// Returns the pool of read connections, which also repairs damaged pages. Run queries through
-    /// [`Self::begin_query`] instead of using the pool directly.
-    pub(crate) fn readers(&self) -> &Readers {
-        &self.inner.readers
+    /// [`Reads::begin_query`] instead of using the pool directly.
+    pub(crate) fn readers(&self) -> &Arc<Readers> {
+        &self.parts.readers
     }
 
-    /// Returns the notifier on which threads wait for the database to change.
-    pub(crate) fn changes(&self) -> &ChangeNotifier {
-        &self.inner.shared.writer.changes
+    /// Creates a checker for deadlocks of the node's threads.
+    pub fn pulse(&self) -> Pulse {
+        Pulse::new(&self.parts.channels)
     }
 
-    /// Whether this node may have lost log entries or its vote, and therefore does not vote
-    /// normally yet.
-    pub(crate) fn distrusts_log(&self) -> bool {
-        self.inner.shared.consensus.with_raft(|view| view.distrusts_log)
+    /// For the role, the members and the progress of the log.
+    pub fn raft(&self) -> &Arc<RaftStatus> {
+        &self.parts.raft
     }
 
-    /// If another node has performed a takeover (a manual failover) without this node, returns a
-    /// message that explains what happened and what to do. Cheap.
-    pub(crate) fn superseded(&self) -> Option<String> {
-        self.inner.shared.successor.get().map(ToString::to_string)
+    /// For the reasons why the node refuses reads, writes or backups.
+    pub fn health(&self) -> &Arc<Health> {
+        &self.parts.health
     }
 
-    /// If an archive has writes that this leader has lost, returns a message that explains what to
-    /// do. The node then refuses SQL, but still leads, so that it can restore or claim.
-    pub(crate) fn rollback(&self) -> Option<String> {
-        let rollbacks = self.inner.shared.rollbacks.edit();
-        rollbacks.iter().find_map(Weak::upgrade).map(|reason| String::clone(&reason))
+    /// For confirming that a leader is current.
+    pub fn leadership(&self) -> &Arc<Leadership> {
+        &self.parts.leadership
     }
 
-    /// Makes [`Self::rollback`] return `reason`, until the caller drops it or a load succeeds.
-    pub(crate) fn report_rollback(&self, reason: &Arc<String>) {
-        let mut rollbacks = self.inner.shared.rollbacks.edit();
-        rollbacks.retain(|known| known.strong_count() > 0);
-        rollbacks.push(Arc::downgrade(reason));
+    /// For facts about the local database.
+    pub fn database(&self) -> &Arc<LocalDatabase> {
+        &self.parts.database
     }
 
-    pub(crate) fn is_sole_voter(&self) -> bool {
-        let id = self.cluster().id;
-        self.inner.shared.consensus.with_raft(|view| {
-            view.membership.voters() == 1
-                && view.membership.members.get(&id).is_some_and(|own| own.is_voter)
-        })
+    /// For free space and checkpoints.
+    pub fn disk(&self) -> &Arc<Disk> {
+        &self.parts.disk
     }
 
-    /// The term at which the last manual recovery began, or 0.
-    pub(crate) fn recovery_term(&self) -> u64 {
-        self.inner.shared.consensus.with_raft(|view| view.membership.since)
+    /// For membership changes and leadership transfers.
+    pub fn admin(&self) -> &Arc<Admin> {
+        &self.parts.admin
     }
 
-    /// If a takeover or a fork keeps this node from serving, returns a message that explains what
-    /// happened and what to do. Cheap.
-    pub(crate) fn stop_reason(&self) -> Option<String> {
-        self.superseded().or_else(|| self.inner.shared.fork_stop.get())
+    /// For users, backup targets and settings.
+    pub(crate) fn cluster_state(&self) -> &Arc<StateStore> {
+        &self.parts.cluster_state
     }
 
-    /// Returns the prefix of every content tag (the string that identifies the data in a backup).
-    /// This is the cluster id, or a new name after a takeover.
-    pub fn cluster_name(&self) -> String {
-        self.inner.shared.consensus.with_raft(|view| view.membership.timeline().to_owned())
+    /// For named locks.
+    pub(crate) fn locks(&self) -> &Arc<Locks> {
+        &self.parts.locks
     }
 
-    /// Makes a checkpoint and compacts the log, keeping `trailing` entries. Returns false if
-    /// nothing was applied since the last checkpoint.
-    pub fn checkpoint(&self, trailing: u64) -> Result<bool, String> {
-        let result = ask(&self.inner.writer, |reply| WriterMessage::Checkpoint { trailing, reply });
-        result.ok_or("the node is stopping")?.map_err(|fault| fault.to_string())
+    /// For a client's write.
+    pub(crate) fn writes(&self) -> &Arc<Writes> {
+        &self.parts.writes
     }
 
-    /// Returns the full status. This walks the data directory and runs queries, so frequent callers
-    /// should use cheaper methods such as [`Self::cluster`].
-    pub fn status(&self) -> Status {
-        Status::gather(&self.inner)
+    /// For a client's query.
+    pub fn reads(&self) -> &Arc<Reads> {
+        &self.parts.reads
     }
 
-    /// Waits up to `wait_max` until the current commit index is applied.
-    pub fn wait_applied(&self, wait_max: Duration) -> Result<(), String> {
-        let commit = self.inner.shared.consensus.raft().commit;
-        self.inner.shared.wait_applied(commit, wait_max).map_err(|error| match error {
-            NotApplied::TimedOut => format!("timeout waiting for entry {commit} to be applied"),
-            NotApplied::Stopping => "the node is stopping".to_owned(),
-        })
+    /// For the setting `fk`.
+    pub(crate) fn foreign_keys(&self) -> &Arc<ForeignKeys> {
+        &self.parts.foreign_keys
     }
 
-    /// Runs a trivial query to check that SQLite responds.
-    pub fn probe_database(&self) -> Result<(), String> {
-        self.inner
-            .query(&[Statement::plain("SELECT 1")])
-            .map(drop)
-            .map_err(|error| error.to_string())
+    /// For loads and restores.
+    pub(crate) fn loads(&self) -> &Arc<Loads> {
+        &self.parts.loads
     }
 
-    /// Returns the members and the leader.
-    pub fn cluster(&self) -> Cluster {
-        Cluster::from_view(&self.inner, self.inner.shared.consensus.raft())
+    /// For transactions that span requests.
+    pub(crate) fn sessions(&self) -> &Arc<SessionHost> {
+        &self.parts.sessions
     }
 
-    /// Returns the status of each peer, or an empty list if the node is stopping.
-    pub fn peers(&self) -> Vec<PeerStatus> {
-        ask(&self.inner.events, |reply| ConsensusEvent::Peers { reply }).unwrap_or_default()
+    /// For the outcome of a request whose response was lost.
+    pub(crate) fn commits(&self) -> &Arc<CommitSearch> {
+        &self.parts.commits
     }
 
-    /// Returns the progress of the snapshot that this node is receiving, if any. Cheap.
-    pub fn incoming_copy(&self) -> Option<IncomingCopy> {
-        self.inner.shared.snapshot_transfers.incoming()
+    /// For snapshots and backups.
+    pub fn backups(&self) -> &Arc<Backups> {
+        &self.parts.backups
     }
 
-    /// Returns the commit index and the applied index. Cheap.
-    pub fn progress(&self) -> (Index, Index) {
-        let applied = self.inner.shared.writer.applied();
-        // The published commit index can lag behind the applied index.
-        (self.inner.shared.consensus.with_raft(|view| view.commit).max(applied), applied)
+    /// For comparing the data of nodes.
+    pub fn digests(&self) -> &Arc<Digests> {
+        &self.parts.digests
     }
 
-    /// The node's role in Raft, as `/status` names it.
-    pub(crate) fn role(&self) -> &'static str {
-        self.inner.shared.consensus.with_raft(|view| view.role)
+    /// For the log for archives and change data capture.
+    pub fn entries(&self) -> &Arc<AppliedEntries> {
+        &self.parts.entries
     }
 
-    /// Whether this node is the leader and may serve reads and writes. Cheap.
-    pub fn is_leader(&self) -> bool {
-        self.inner.shared.consensus.is_leading()
+    /// For the changed pages for a client's mirror.
+    pub(crate) fn mirrors(&self) -> &Arc<Mirrors> {
+        &self.parts.mirrors
     }
 
-    /// Whether a leader is known: this node or another.
-    pub fn has_leader(&self) -> bool {
-        self.inner.shared.consensus.has_leader()
+    /// For earlier writes and restores.
+    pub(crate) fn history(&self) -> &Arc<History> {
+        &self.parts.history
     }
 
-    /// Whether every entry committed before startup is applied. Cheap.
-    pub fn is_caught_up(&self) -> bool {
-        self.inner.shared.has_applied_all()
+    /// For the database before the last load.
+    pub fn previous(&self) -> &Arc<PreviousDatabase> {
+        &self.parts.previous
     }
 
-    /// Counts unapplied entries that may hold acknowledged writes, which local reads miss. Cheap.
-    pub fn unapplied(&self) -> u64 {
-        self.inner.shared.unapplied()
+    /// For earlier states from the undo log.
+    pub(crate) fn time_travel(&self) -> &Arc<TimeTravel> {
+        &self.parts.time_travel
     }
 
-    /// Counts the entries from before startup that are not applied yet. While there are any, the
-    /// database may be far behind the acknowledged writes. Cheap.
-    pub fn unapplied_since_start(&self) -> u64 {
-        self.inner.shared.unapplied_since_start()
+    /// For holding back writes during a revert.
+    pub(crate) fn write_holds(&self) -> &Arc<WriteHolds> {
+        &self.parts.write_holds
     }
 
-    /// Returns the fault that prevents applying entries or serving clients, if any.
-    pub fn fault(&self) -> Option<String> {
-        let fault = self.inner.shared.writer.fault.get().map(|fault| fault.to_string());
-        fault
-            .or_else(|| self.inner.shared.snapshot_transfers.refusal())
-            .or_else(|| self.monitor().wiped_member_error())
+    /// For removing deleted data.
+    pub(crate) fn erasing(&self) -> &Arc<Erasing> {
+        &self.parts.erasing
     }
 
-    /// Returns the disk space status.
-    pub fn disk(&self) -> DiskStatus {
-        self.inner.shared.writer.disk_space()
+    /// For listing and killing running work.
+    pub(crate) fn work(&self) -> &Arc<WorkControl> {
+        &self.parts.work
+    }
+
+    /// For scrubs and repairs.
+    pub fn repairs(&self) -> &Arc<Repairs> {
+        &self.parts.repairs
+    }
+
+    /// For the peers' addresses.
+    pub(crate) fn network(&self) -> &Arc<Network> {
+        &self.parts.network
+    }
+
+    /// For the full status.
+    pub fn status(&self) -> &Arc<StatusReports> {
+        &self.parts.status
+    }
+
+    /// For problems of the data directory.
+    pub(crate) fn directory(&self) -> &Arc<DirectoryChecks> {
+        &self.parts.directory
     }
 }

@@ -96,7 +96,7 @@ impl IdentityMonitor {
         node: &Handle,
         missing_flags: &[&str],
     ) -> Result<RecoveryPlan, RecoveryRefusal> {
-        if let Some(reason) = node.fault().or_else(|| node.damage()) {
+        if let Some(reason) = node.health().fault().or_else(|| node.health().damage()) {
             return Err(RecoveryRefusal::Unhealthy(reason));
         }
         let has_working_leader = self.has_working_leader(node);
@@ -115,7 +115,7 @@ impl IdentityMonitor {
                     --timeline.";
         warning += " It may also have missed changes of users, backup targets and settings, so a \
                     removed user may be back: afterwards, check `quorlite users`.";
-        if let Some(fault) = node.network_fault() {
+        if let Some(fault) = node.network().fault() {
             warning += &format!(" The others may be running, because {fault}.");
         }
         if !missing_flags.is_empty() {
@@ -137,8 +137,8 @@ impl IdentityMonitor {
     fn has_working_leader(&self, node: &Handle) -> bool {
         let timeout = self.settings.tick() * TICKS_PER_ELECTION;
         let silence = || self.shared.consensus.leader_silent_for().unwrap_or(timeout);
-        if node.is_leader() {
-            return node.confirm_lead(timeout).is_ok();
+        if node.raft().is_leader() {
+            return node.leadership().confirm_lead(timeout).is_ok();
         }
         std::thread::sleep(timeout.saturating_sub(silence()) + self.settings.tick());
         silence() < timeout
@@ -409,7 +409,7 @@ impl IdentityMonitor {
         self.shared.consensus.with_raft(|view| view.membership.cluster != cluster)
     }
 
-    /// Returns the timelines that the current timeline, [`Handle::cluster_name`], has replaced
+    /// Returns the timelines that the current timeline, the cluster name, has replaced
     /// through takeovers.
     pub(crate) fn replaced_timelines(&self) -> Vec<String> {
         self.shared.consensus.with_raft(|view| view.membership.replaced_timelines().to_vec())

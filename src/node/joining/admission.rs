@@ -24,7 +24,7 @@ use crate::replication::transport::{self, Hello, KeyRing, LocalNode, NodeKeys, W
 impl Neighbours {
     /// This node's identity and credentials.
     pub(crate) fn own(&self) -> Arc<LocalNode> {
-        Arc::clone(&self.handle.inner.transport)
+        Arc::clone(self.handle.network().local_node())
     }
 
     /// This node's keys, with those of the members as it knows them now.
@@ -38,7 +38,7 @@ impl Neighbours {
     fn update_ring(&self) {
         let (keys, own) = (&self.handle.cluster_settings().keys, self.join_state().own());
         let mut compared = os::lock(&self.ring_position);
-        let new = self.handle.inner.shared.consensus.with_raft(|view| {
+        let new = self.shared.consensus.with_raft(|view| {
             let (membership, index) = (&view.membership, view.membership_index);
             if *compared == Some((membership.since, index)) || membership.members.is_empty() {
                 return None;
@@ -118,7 +118,7 @@ impl Neighbours {
     /// has held a secret that must not be sent there.
     pub(super) fn check_transit(&self, question: &Value) -> Result<(), CallRefusal> {
         let address = MemberRequest::from_json(question)?.member.raft_address;
-        if TlsOnly::is_in(&self.handle.cluster_state().with_logged())
+        if TlsOnly::is_in(&self.shared.writer.cluster_state.with_logged())
             && self.handle.cluster_settings().would_expose(&address)
             && !self.membership().members.values().any(|member| member.raft_address == address)
         {

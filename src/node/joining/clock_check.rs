@@ -30,12 +30,12 @@ impl Neighbours {
             last = None;
             // The round trip is negligible compared with the allowed skew.
             let questions = peers.values().map(|peer| (peer.raft_address.as_str(), Value::Null));
-            let answers = ask_all(questions.collect(), &*self.handle.inner.monitor.caller);
+            let answers = ask_all(questions.collect(), &*self.handle.monitor().caller);
             let is_compared = !answers.is_empty();
             // The only voter keeps leading without its peers, so it accepts its own clock unless
             // the last comparison showed it to be wrong.
             let is_only_voter = !peers.values().any(|peer| peer.is_voter || peer.is_joining);
-            let is_wrong = !peers.is_empty() && self.handle.inner.shared.is_clock_wrong();
+            let is_wrong = !peers.is_empty() && self.shared.is_clock_wrong();
             if is_compared || (is_only_voter && !is_wrong) {
                 let reading = self.read_clocks(&answers);
                 let fault = reading.fault();
@@ -43,7 +43,7 @@ impl Neighbours {
                     log::error!("{fault}: correct the clock; this node avoids leading until then");
                 }
                 is_logged = fault.is_some();
-                self.handle.inner.shared.clock.set(Some(reading));
+                self.shared.clock.set(Some(reading));
                 let is_complete = is_compared && answers.len() == peers.len();
                 last = is_complete.then(|| (reading, peers.into_keys().collect()));
             }
@@ -55,7 +55,7 @@ impl Neighbours {
 
     fn read_clocks(&self, answers: &PeerAnswers) -> SkewReading {
         let times: Vec<i64> = answers.iter().filter_map(|(_, info)| info.time).collect();
-        let stamped = self.handle.inner.shared.writer.disk().applied_unix_milliseconds;
+        let stamped = self.shared.writer.disk().applied_unix_milliseconds;
         SkewReading::new(clocks::local_time(), &times, stamped)
     }
 }

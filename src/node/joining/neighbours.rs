@@ -40,6 +40,7 @@ use crate::node::refill::watch::FreeSpaceWatch;
 use crate::node::requests::MemberError;
 use crate::node::scrub::{DigestJobs, repair};
 use crate::node::settings::ClusterSettings;
+use crate::node::shared::SharedState;
 use crate::replication::raft::{Index, LogSummary, Term};
 use crate::replication::transport::{self, NodeKeys, Way};
 
@@ -57,6 +58,9 @@ const OLD_ADDRESS_TRIES: usize = 2;
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
     pub(super) handle: Handle,
+    pub(super) shared: Arc<SharedState>,
+    /// The queue of the consensus thread.
+    pub(super) events: Sender<ConsensusEvent>,
     leave_marker: LeaveMarker,
     /// The digest of the database that a peer has requested for a comparison.
     digests: Arc<DigestJobs>,
@@ -70,11 +74,13 @@ impl Neighbours {
     pub(in crate::node) fn new(handle: Handle) -> Self {
         let leave_marker = LeaveMarker::read(handle.folder());
         let (digests, deltas, ring_position) = Default::default();
-        Self { handle, leave_marker, digests, deltas, ring_position }
+        let (shared, events) =
+            (Arc::clone(&handle.channels().shared), handle.channels().events.clone());
+        Self { handle, shared, events, leave_marker, digests, deltas, ring_position }
     }
 
     pub(super) fn join_state(&self) -> &JoinState {
-        &self.handle.inner.monitor.join_state
+        &self.handle.monitor().join_state
     }
 
     /// Leaves the cluster until the next start. After an error this node may still be a member.
@@ -92,7 +98,10 @@ impl Neighbours {
         if name == "info" {
             self.handle.monitor().observe_info_call(question);
             if super::info::InfoQuestion::from_json(question).confirm_lead {
-                self.handle.confirm_lead(POLL_SILENCE_MAX).map_err(|_| CallRefusal::NoLeader)?;
+                self.handle
+                    .leadership()
+                    .confirm_lead(POLL_SILENCE_MAX)
+                    .map_err(|_| CallRefusal::NoLeader)?;
             }
         }
         if matches!(name, "join" | "notify") {
@@ -101,9 +110,9 @@ impl Neighbours {
         Ok(match name {
             "greet" => json!(self.answer_greet(question).unwrap_or_default()),
             "rank" => self.answer_rank(question)?,
-            "digest" => self.digests.answer(&self.handle, question)?,
-            "page" => repair::answer_page(&self.handle, question)?,
-            "sound" => repair::answer_health(&self.handle),
+            "digest" => self.digests.answer(self.handle.digests(), question)?,
+            "page" => repair::answer_page(self.handle.readers(), question)?,
+            "sound" => repair::answer_health(&self.shared, self.handle.readers()),
             "body" => repair::answer_body(&self.handle, question)?,
             "state" => repair::answer_state(&self.handle, question)?,
             "offer" => DeltaSource::answer_offer(&self.handle)?,
@@ -150,12 +159,12 @@ impl Neighbours {
             let joining =
                 Joiner { leave_marker, settings, join_state, host: node, caller: node, stop };
             let mut poll_state = PollState::default();
-            let mut space_watch = FreeSpaceWatch::new(&node.handle);
+            let mut space_watch = FreeSpaceWatch::new(node.handle.folder());
             let mut poll = || {
                 node.handle.monitor().poll(&mut poll_state);
                 node.keys().store();
                 node.deltas.expire();
-                space_watch.poll(&node.handle);
+                space_watch.poll(node.handle.monitor(), &node.shared);
             };
             if let Err(error) = joining.run(&mut poll) {
                 os::die(&error.to_string());
@@ -177,7 +186,7 @@ impl Neighbours {
     /// Waits until this node has caught up, and then removes the stored rejoin order, because the
     /// node no longer needs its address to find the cluster.
     fn end_rejoin(&self, stop: &Receiver<()>) {
-        while !self.handle.is_caught_up() {
+        while !self.handle.raft().is_caught_up() {
             if stop.recv_timeout(super::ROUND_EVERY) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
@@ -222,26 +231,26 @@ impl Neighbours {
 
 impl JoinHost for Neighbours {
     fn membership(&self) -> Membership {
-        self.handle.inner.shared.consensus.with_raft(|view| view.membership.clone())
+        self.shared.consensus.with_raft(|view| view.membership.clone())
     }
 
     fn leader(&self) -> Option<String> {
-        self.handle.inner.shared.consensus.with_raft(|view| view.leader.clone())
+        self.shared.consensus.with_raft(|view| view.leader.clone())
     }
 
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
-        self.handle.change(request)
+        self.handle.admin().change(request)
     }
 
     fn found(&self, membership: Membership) -> Result<(), JoinError> {
         let event = |reply| ConsensusEvent::Bootstrap { membership, reply };
-        ask(&self.handle.inner.events, event).ok_or(JoinError::Stopping)?
+        ask(&self.events, event).ok_or(JoinError::Stopping)?
     }
 
     fn record_address(&self, member: &Member) {
         // Pass on the address even if it is the listed one, because a clone of the member may have
         // announced another address before.
-        let is_listed = self.handle.inner.shared.consensus.with_raft(|view| {
+        let is_listed = self.shared.consensus.with_raft(|view| {
             let known = view.membership.members.get(&member.id);
             known.is_some_and(|known| known.incarnation == member.incarnation)
         });
@@ -250,12 +259,12 @@ impl JoinHost for Neighbours {
                 id: member.node_id(),
                 address: member.raft_address.clone(),
             };
-            drop(self.handle.inner.events.send(event));
+            drop(self.events.send(event));
         }
     }
 
     fn set_cluster(&self, cluster: &str) {
-        self.handle.inner.transport.set_cluster(cluster);
+        self.handle.network().local_node().set_cluster(cluster);
     }
 
     fn keys(&self) -> NodeKeys {
@@ -263,24 +272,24 @@ impl JoinHost for Neighbours {
     }
 
     fn info_at(&self, address: &str) -> Option<NodeInfo> {
-        let caller = &self.handle.inner.monitor.caller;
+        let caller = &self.handle.monitor().caller;
         (0..OLD_ADDRESS_TRIES).find_map(|_| caller.ask(address, &Value::Null))
     }
 
     fn last(&self) -> Option<LastEntry> {
-        let last = self.handle.inner.shared.consensus.with_raft(|view| view.last);
+        let last = self.shared.consensus.with_raft(|view| view.last);
         (last.index > 0).then_some((last.term, last.index))
     }
 
     fn confirmed(&self, id: &str) -> Index {
         // A later leader may have replaced entries that are not committed.
-        let commit = self.handle.inner.shared.consensus.with_raft(|view| view.commit);
-        let peer = self.handle.peers().into_iter().find(|peer| peer.id == id);
+        let commit = self.shared.consensus.with_raft(|view| view.commit);
+        let peer = self.handle.raft().peers().into_iter().find(|peer| peer.id == id);
         peer.and_then(|peer| peer.matched).map_or(0, |matched| matched.min(commit))
     }
 
     fn settings_version(&self) -> u64 {
-        self.handle.inner.shared.wait_inherited(POLL_SILENCE_MAX).ok();
+        self.shared.wait_inherited(POLL_SILENCE_MAX).ok();
         self.handle.cluster_state().get().settings_version()
     }
 
@@ -293,24 +302,24 @@ impl JoinHost for Neighbours {
     }
 
     fn is_discovered(&self) -> bool {
-        self.handle.inner.monitor.settings.cluster.discovery.is_some()
+        self.handle.monitor().settings.cluster.discovery.is_some()
     }
 
     fn is_set_up(&self) -> bool {
-        self.handle.is_set_up()
+        self.handle.directory().is_set_up()
     }
 
     fn membership_and_log(&self) -> (Membership, Option<LogSummary>) {
-        let consensus = &self.handle.inner.shared.consensus;
+        let consensus = &self.shared.consensus;
         consensus.with_raft(|view| (view.dated_membership(), Some(view.log.clone())))
     }
 
     fn distrusts_log(&self) -> bool {
-        self.handle.distrusts_log()
+        self.handle.raft().distrusts_log()
     }
 
     fn is_superseded(&self) -> bool {
-        self.handle.superseded().is_some()
+        self.handle.health().superseded().is_some()
     }
 }
 
@@ -320,7 +329,7 @@ impl PeerCaller for Neighbours {
     }
 
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
-        self.handle.inner.monitor.caller.call(address, name, question)
+        self.handle.monitor().caller.call(address, name, question)
     }
 }
 

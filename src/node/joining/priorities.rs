@@ -52,14 +52,14 @@ impl Neighbours {
     pub(super) fn run_rank_queries(&self, stop: &Receiver<()>) {
         loop {
             let query = select! {
-                recv(self.handle.inner.shared.rank_queue.1) -> query => query.ok(),
+                recv(self.shared.rank_queue.1) -> query => query.ok(),
                 recv(stop) -> _ => None,
             };
             let Some(RankQuery { id, address, reached }) = query else { return };
             let question = json!(RankQuestion { reached, ..RankQuestion::default() });
             let answer = self.call(&address, "rank", &question).ok();
             let report = answer.and_then(|answer| serde_json::from_value(answer).ok());
-            drop(self.handle.inner.events.send(ConsensusEvent::Reported { from: id, report }));
+            drop(self.events.send(ConsensusEvent::Reported { from: id, report }));
         }
     }
 
@@ -68,7 +68,7 @@ impl Neighbours {
             RankQuestion::deserialize(question).unwrap_or_default();
         if let Some(id) = started {
             let event = ConsensusEvent::Restarted { id };
-            self.handle.inner.events.send(event).map_err(|_| JoinError::Stopping)?;
+            self.events.send(event).map_err(|_| JoinError::Stopping)?;
             return Ok(json!({}));
         }
         let members = self.membership().members;
@@ -82,7 +82,7 @@ impl Neighbours {
             probes.into_iter().all(|probe| probe.join().unwrap_or(false))
         });
         let event = |reply| ConsensusEvent::Report { reply };
-        let report = ask(&self.handle.inner.events, event).ok_or(JoinError::Stopping)?;
+        let report = ask(&self.events, event).ok_or(JoinError::Stopping)?;
         Ok(json!(RankReport { reaches_all, ..report }))
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -21,6 +21,7 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::Stamp;
 use crate::node::cluster::membership::Membership;
 use crate::node::handle::Handle;
+use crate::node::messages::NodeChannels;
 use crate::node::peer_requests::SnapshotProvider;
 use crate::replication::raft::NodeId;
 use crate::replication::transport::{SnapshotSource as _, SnapshotStream};
@@ -80,7 +81,7 @@ struct DeltaSession {
 
 impl DeltaSource {
     pub(in crate::node) fn answer_offer(handle: &Handle) -> io::Result<Value> {
-        let (shared, readers) = (&handle.inner.shared, &handle.inner.readers);
+        let (shared, readers) = (&handle.channels().shared, handle.readers());
         let (raft, disk) = (shared.consensus.raft(), shared.writer.disk());
         let is_intact = shared.damage().is_none() && readers.unhealed().is_empty();
         let applied = Membership::decode(disk.membership.as_bytes()).unwrap_or_default();
@@ -88,7 +89,7 @@ impl DeltaSource {
             applied.configuration().voters() != raft.membership.configuration().voters();
         Ok(json!(Offer {
             node: handle.monitor().join_state.own().node_id(),
-            is_sound: is_intact && !raft.distrusts_log && handle.stop_reason().is_none(),
+            is_sound: is_intact && !raft.distrusts_log && handle.health().stop_reason().is_none(),
             is_leader: shared.consensus.is_leading(),
             applied: disk.applied.index,
             last: raft.last.index,
@@ -117,7 +118,7 @@ impl DeltaSource {
         let (_, mut session) = entry.ok_or_else(|| io::Error::other("the transfer has ended"))?;
         // Keep the entries after the snapshot. The member needs them, but answers no heartbeats
         // during the refill.
-        handle.inner.shared.snapshot_transfers.begin(&node, session.stream.last.index);
+        handle.channels().shared.snapshot_transfers.begin(&node, session.stream.last.index);
         let sums = Checksums::read(&*STANDARD.decode(sums).map_err(io::Error::other)?)?;
         let (bytes, mut delta) = (WINDOW_BYTES.min(session.stream.bytes - offset), Vec::new());
         delta::difference(sums, &mut session.stream.reader, bytes).read_to_end(&mut delta)?;
@@ -137,23 +138,23 @@ impl DeltaSource {
         ticket: &str,
         caller: &str,
     ) -> io::Result<Value> {
-        let inner = &handle.inner;
-        let member = inner.shared.consensus.with_raft(|view| view.membership.find(&node).cloned());
+        let (NodeChannels { writer_queue, shared, .. }, monitor) =
+            (handle.channels(), handle.monitor());
+        let member = shared.consensus.with_raft(|view| view.membership.find(&node).cloned());
         // As with a Raft snapshot, only a node at a member's address may get the data, so call that
         // address back with the ticket. Announcing a new address requires the permission to join.
         let has_moved =
-            inner.monitor.join_state.notified_addresses().iter().any(|address| address == caller);
+            monitor.join_state.notified_addresses().iter().any(|address| address == caller);
         let is_member = member.is_some_and(|member| {
             let address = if has_moved { caller } else { &member.raft_address };
-            let answer = inner.monitor.caller.call(address, "ticket", &json!(ticket));
+            let answer = monitor.caller.call(address, "ticket", &json!(ticket));
             answer.is_ok_and(|answer| answer == true)
         });
         if !is_member {
             return Err(io::Error::other("the caller does not answer at a member's Raft address"));
         }
-        let (orders, readers) = (inner.writer.clone(), inner.readers.clone());
-        let provider =
-            SnapshotProvider { writer_queue: orders, readers, shared: inner.shared.clone() };
+        let (orders, readers) = (writer_queue.clone(), Arc::clone(handle.readers()));
+        let provider = SnapshotProvider { writer_queue: orders, readers, shared: shared.clone() };
         let stream = provider.open(&node)?;
         let applied_state = String::from_utf8_lossy(&stream.settings).into_owned();
         let answer = json!(DeltaHead { bytes: stream.bytes, applied_state });

@@ -5,12 +5,14 @@
 //! requests one through a file and restarts the process.
 
 use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::fetch::{REQUEST_FILE, Refill};
 use crate::common::disk::durable;
 use crate::common::os;
-use crate::node::handle::Handle;
+use crate::node::identity::monitor::IdentityMonitor;
+use crate::node::shared::SharedState;
 
 /// How long the refusals must last. The writer thread may free space meanwhile, which avoids the
 /// restart.
@@ -27,19 +29,19 @@ pub(in crate::node) struct FreeSpaceWatch {
 }
 
 impl FreeSpaceWatch {
-    pub(in crate::node) fn new(handle: &Handle) -> Self {
+    pub(in crate::node) fn new(dir: &Path) -> Self {
         // A request file that still exists means that the refill at this start has failed.
-        let has_failed = durable::unlink(&handle.folder().join(REQUEST_FILE)).unwrap_or(true);
+        let has_failed = durable::unlink(&dir.join(REQUEST_FILE)).unwrap_or(true);
         let wait = if has_failed { RESTART_AGAIN_AFTER } else { RESTART_AFTER };
         Self { wait, refusing_since: None }
     }
 
-    pub(in crate::node) fn poll(&mut self, handle: &Handle) {
-        if handle.inner.shared.snapshot_transfers.refusal().is_none() {
+    pub(in crate::node) fn poll(&mut self, monitor: &IdentityMonitor, shared: &SharedState) {
+        if shared.snapshot_transfers.refusal().is_none() {
             self.refusing_since = None;
         } else if os::since(*self.refusing_since.get_or_insert_with(os::now)) >= self.wait {
             self.refusing_since = None;
-            if let Err(error) = request_refill(handle) {
+            if let Err(error) = request_refill(monitor, shared) {
                 log::debug!("the database is not overwritten in place: {error}");
             }
         }
@@ -48,8 +50,7 @@ impl FreeSpaceWatch {
 
 /// Requests a refill and restarts the process, if overwriting the database is safe and fits on the
 /// disk.
-fn request_refill(handle: &Handle) -> io::Result<()> {
-    let (monitor, shared) = (handle.monitor(), &handle.inner.shared);
+fn request_refill(monitor: &IdentityMonitor, shared: &SharedState) -> io::Result<()> {
     let Some(process) = monitor.process.get() else { return Ok(()) };
     let identity = monitor.join_state.identity().clone();
     let (refill, raft) = (Refill::new(&monitor.settings, Some(&identity)), shared.consensus.raft());
@@ -65,7 +66,7 @@ fn request_refill(handle: &Handle) -> io::Result<()> {
     if let Some(reason) = (process.restart_error)() {
         return Err(io::Error::other(reason));
     }
-    durable::replace(&handle.folder().join(REQUEST_FILE), b"")?;
+    durable::replace(&monitor.settings.directory.join(REQUEST_FILE), b"")?;
     log::warn!(
         "there is not enough free space for a second database: this node restarts to fetch a delta"
     );

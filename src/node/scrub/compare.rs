@@ -24,7 +24,7 @@ use crate::engine::export::dump::TEXT_VERSION;
 use crate::engine::files::mark::StoredEntryId;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
-use crate::node::handle::digest::Digest;
+use crate::node::handle::digest::{Digest, Digests};
 use crate::node::requests::DigestError;
 use crate::node::shared::SharedState;
 use crate::node::status::Comparison;
@@ -120,7 +120,7 @@ impl DigestJobs {
     /// Handles a `digest` call: starts a job, or reports its state.
     pub(in crate::node) fn answer(
         self: &Arc<Self>,
-        handle: &Handle,
+        database: &Arc<Digests>,
         request: &Value,
     ) -> Result<Value, RepairRefusal> {
         let DigestQuestion { session, index, text } =
@@ -142,10 +142,10 @@ impl DigestJobs {
         if slot.as_ref().is_some_and(is_busy) {
             return Err(RepairRefusal::Busy);
         }
-        let (digests, handle, name) = (Arc::clone(self), handle.clone(), session.clone());
+        let (digests, database, name) = (Arc::clone(self), Arc::clone(database), session.clone());
         os::spawn("digest", move || {
             os::lower_priority();
-            let result = Digest::at(&handle.inner, index, ENTRY_WAIT);
+            let result = database.at(index, ENTRY_WAIT);
             if let Some(job) = lock(&digests.job).as_mut().filter(|job| job.session == name) {
                 job.result = Some(result.map_err(Arc::new));
             }
@@ -158,19 +158,20 @@ impl DigestJobs {
 
 /// Compares this node with all others.
 pub(in crate::node) fn compare(handle: &Handle) -> Comparison {
-    let cluster = handle.cluster();
+    let cluster = handle.raft().cluster();
     let others: Vec<_> =
         cluster.members.values().filter(|member| member.id != cluster.id).collect();
     if others.is_empty() {
         return Comparison::Alone;
     }
-    if handle.inner.shared.writer.fault.get().is_some() {
+    if handle.channels().shared.writer.fault.get().is_some() {
         return Comparison::Unknown("this node applies no entries now".to_owned());
     }
     let mut last = Comparison::Unknown("no other node has answered".to_owned());
     for attempt in 1..=ATTEMPTS {
         last = compare_once(handle, &cluster.id, &others, attempt);
-        let is_over = !matches!(last, Comparison::Unknown(_)) || handle.inner.shared.is_stopping();
+        let is_over =
+            !matches!(last, Comparison::Unknown(_)) || handle.channels().shared.is_stopping();
         if is_over {
             break;
         }
@@ -179,7 +180,7 @@ pub(in crate::node) fn compare(handle: &Handle) -> Comparison {
 }
 
 fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64) -> Comparison {
-    let index = choose_index(&handle.inner.shared, attempt);
+    let index = choose_index(&handle.channels().shared, attempt);
     let session = Some(os::random_name());
     let request = json!(DigestQuestion { session, index: Some(index), text: Some(TEXT_VERSION) });
     let mut failures = Vec::new();
@@ -193,7 +194,7 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
     if accepted.is_empty() {
         return Comparison::Unknown(failures.join("; "));
     }
-    let own_digest = match Digest::at(&handle.inner, index, ENTRY_WAIT) {
+    let own_digest = match handle.digests().at(index, ENTRY_WAIT) {
         Ok(own_digest) => own_digest,
         Err(error) => return Comparison::Unknown(format!("this node has no digest: {error}")),
     };
@@ -243,7 +244,7 @@ fn await_digest(
     request: &Value,
 ) -> Result<PeerDigest, PeerDigestError> {
     let began = Instant::now();
-    while began.elapsed() < DIGEST_MAX && !handle.inner.shared.is_stopping() {
+    while began.elapsed() < DIGEST_MAX && !handle.channels().shared.is_stopping() {
         if let Some(digest) = call_digest(handle, address, request)?.digest {
             return Ok(digest);
         }

@@ -23,7 +23,7 @@ use crate::common::os;
 use crate::engine::check::scrub::{Finding, Slice};
 use crate::engine::export::pages::{Journal, Pages};
 use crate::node::cluster::membership::Member;
-use crate::node::handle::backups::{self, FREE_BYTES_MIN};
+use crate::node::handle::backups::FREE_BYTES_MIN;
 use crate::node::status::Comparison;
 use crate::replication::raft::Index;
 
@@ -39,7 +39,7 @@ impl Scrubber {
     /// fail.
     pub(super) fn check_unhealed(&mut self) {
         let mut totals = ScrubTotals::default();
-        for id in self.handle.inner.readers.unhealed().into_iter().take(super::FINDINGS_MAX) {
+        for id in self.readers.unhealed().into_iter().take(super::FINDINGS_MAX) {
             if let Err(error) = self.confirm(Finding::changed(id.page), &mut totals) {
                 let description = error.to_string();
                 totals.findings.push(Finding {
@@ -67,7 +67,7 @@ impl Scrubber {
     /// Saves the database before a repair replaces it. Fails if that is impossible, unless the
     /// reason is the damage that the repair is to fix.
     pub(super) fn save_database(&mut self) -> io::Result<()> {
-        let changed = self.handle.inner.shared.writer.disk().changed;
+        let changed = self.shared.writer.disk().changed;
         // A repair that keeps failing must not fill the disk with copies.
         if self.saved_at == Some(changed) {
             return Ok(());
@@ -90,7 +90,7 @@ impl Scrubber {
     }
 
     fn copy_database(&self, loss: Option<&str>) -> io::Result<PathBuf> {
-        let snapshot = backups::take_snapshot(&self.handle.inner).map_err(io::Error::other)?;
+        let snapshot = self.handle.backups().pin().map_err(io::Error::other)?;
         // The copy must not take the space that the log needs.
         let directory = self.handle.folder();
         if os::free_bytes(directory)? < snapshot.bytes() + os::margin(directory, FREE_BYTES_MIN) {
@@ -102,23 +102,23 @@ impl Scrubber {
 
     /// Whether the database is damaged in another way than by differing from the other nodes.
     fn is_unreadable(&self) -> bool {
-        let readers = &self.handle.inner.readers;
+        let readers = &self.readers;
         let is_corrupt = |description: String| {
             !damage::failed_checks(self.handle.folder(), &self.database_name(), &description)
                 .differs
         };
         !readers.unhealed().is_empty()
             || readers.has_unlocated_damage()
-            || self.mismatch.is_none() && self.handle.inner.shared.damage().is_some_and(is_corrupt)
+            || self.mismatch.is_none() && self.shared.damage().is_some_and(is_corrupt)
     }
 
     /// Schedules the next healing attempt if the node is damaged, and otherwise resets the healing
     /// state.
     pub(super) fn schedule_healing(&mut self) {
-        if self.handle.inner.shared.damage().is_none() {
+        if self.shared.damage().is_none() {
             self.heal_at = None;
             self.rebuilds = RebuildAttempts::default();
-            let mut state = self.handle.inner.shared.rebuild.edit();
+            let mut state = self.shared.rebuild.edit();
             (state.has_failed, state.keeps_lead) = (false, false);
         } else if self.heal_at.is_none() {
             self.heal_at = Some(Instant::now() + HEAL_EVERY);
@@ -128,7 +128,7 @@ impl Scrubber {
     /// Tries to heal the corrupt pages. If that is not enough, repairs or rebuilds the database.
     pub(super) fn heal(&mut self) {
         self.heal_at = None;
-        let Some(description) = self.handle.inner.shared.damage() else { return };
+        let Some(description) = self.shared.damage() else { return };
         let failed_checks =
             damage::failed_checks(self.handle.folder(), &self.database_name(), &description);
         let is_only_pages = failed_checks
@@ -144,7 +144,7 @@ impl Scrubber {
         {
             return;
         }
-        let readers = &self.handle.inner.readers;
+        let readers = &self.readers;
         let has_failed = !readers.unhealed().is_empty() || readers.has_unlocated_damage();
         let has_failed = has_failed || (!failed_checks.pages.is_empty() && !are_healed);
         let has_failed = has_failed || description == damage::UNREADABLE;
@@ -156,7 +156,7 @@ impl Scrubber {
             && self.mismatch.is_none()
             && self.rebuilds.is_due(&self.handle)
             && !self.has_healthy_voter();
-        self.handle.inner.shared.rebuild.edit().keeps_lead = should_rebuild;
+        self.shared.rebuild.edit().keeps_lead = should_rebuild;
         if should_rebuild {
             self.rebuilds.run(&self.handle);
         }
@@ -167,7 +167,7 @@ impl Scrubber {
     fn is_outvoted(&mut self) -> bool {
         let Some(mismatch) = self.mismatch else { return false };
         let PageMismatch { index, was_checked, .. } = mismatch;
-        let cluster = self.handle.cluster();
+        let cluster = self.handle.raft().cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
         let applied: Vec<_> = voters.map(|voter| self.ask_if_healthy(voter).applied).collect();
         let is_outvoted = is_outvoted(&applied, index);
@@ -179,14 +179,14 @@ impl Scrubber {
     }
 
     fn has_healthy_voter(&self) -> bool {
-        let cluster = self.handle.cluster();
+        let cluster = self.handle.raft().cluster();
         let mut others =
             cluster.members.values().filter(|member| member.is_voter && member.id != cluster.id);
         others.any(|voter| self.ask_if_healthy(voter).applied.is_some())
     }
 
     fn has_healthy_leader(&self) -> bool {
-        let cluster = self.handle.cluster();
+        let cluster = self.handle.raft().cluster();
         let leader = cluster.leader().filter(|leader| leader.id != cluster.id);
         leader.is_some_and(|leader| self.ask_if_healthy(leader).applied.is_some())
     }
@@ -201,7 +201,7 @@ impl Scrubber {
     /// Returns a finding (a problem for the scrub's report) if this node differs from the majority,
     /// and logs any other problem.
     pub(in crate::node) fn evaluate_comparison(&self, comparison: &Comparison) -> Option<Finding> {
-        let own_id = self.handle.cluster().id;
+        let own_id = self.handle.raft().cluster().id;
         match comparison {
             Comparison::Differ { nodes, index } if nodes.contains(&own_id) => {
                 let description =
@@ -236,12 +236,12 @@ impl Scrubber {
     ) {
         let failed_checks =
             damage::failed_checks(self.handle.folder(), &self.database_name(), description);
-        let members = self.handle.cluster().members.len();
+        let members = self.handle.raft().cluster().members.len();
         if failed_checks.are_covered(skipped, comparison, members)
             && self.are_pages_restored(&failed_checks)
         {
             self.clear_damage(description, "the scrub shows that the damage is gone");
-        } else if let Some(message) = self.handle.damage() {
+        } else if let Some(message) = self.handle.health().damage() {
             log::error!("the scrub found nothing new, but does not disprove that {message}");
         }
     }
@@ -260,8 +260,8 @@ impl Scrubber {
     /// Clears the damage with this `description`, unless there is still evidence of damage. Returns
     /// whether it was cleared.
     pub(super) fn clear_damage(&self, description: &str, reason: &str) -> bool {
-        let shared = &self.handle.inner.shared;
-        let readers = &self.handle.inner.readers;
+        let shared = &self.shared;
+        let readers = &self.readers;
         let is_intact = !readers.has_unlocated_damage() && readers.unhealed().is_empty();
         // The writer thread reports the damage that it finds as a fault.
         if !is_intact || shared.writer.fault.get().is_some() {
@@ -278,7 +278,7 @@ impl Scrubber {
 
     /// Returns the name of the database file, which changes when the database is replaced.
     pub(super) fn database_name(&self) -> String {
-        let path = self.handle.inner.readers.path();
+        let path = self.readers.path();
         path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
@@ -291,19 +291,19 @@ impl Scrubber {
         if more > 0 {
             description += &format!("; and {more} more");
         }
-        let (name, known) = (self.database_name(), self.handle.inner.shared.damage());
+        let (name, known) = (self.database_name(), self.shared.damage());
         let is_new = known.as_ref() != Some(&description);
         let mut failed_checks = known
             .map_or_default(|known| damage::failed_checks(self.handle.folder(), &name, &known));
         failed_checks.merge(new);
-        self.handle.inner.shared.set_damage(Some(description.clone()));
-        let path = self.handle.inner.readers.path();
+        self.shared.set_damage(Some(description.clone()));
+        let path = self.readers.path();
         if let Err(error) = damage::write(self.handle.folder(), &name, &description, &failed_checks)
         {
             log::error!("cannot record the damage, so a restart will forget it: {error}");
         }
         if is_new {
-            let message = self.handle.damage().unwrap_or_default();
+            let message = self.handle.health().damage().unwrap_or_default();
             log::error!("{message} (file {})", path.display());
         }
     }

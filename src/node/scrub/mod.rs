@@ -36,12 +36,14 @@ use self::damage::FailedChecks;
 use self::error::ScrubError;
 use self::rebuild::RebuildAttempts;
 use super::handle::Handle;
-use super::handle::backups::{self, SnapshotError};
+use super::handle::backups::SnapshotError;
 use super::messages::{ScrubTask, TaskReply, WriterMessage};
 use super::settings::ScrubSettings;
+use super::shared::SharedState;
 use super::status::{Comparison, ScrubReport, SharedScrub};
-use crate::common::os::{self, lock};
+use crate::common::os;
 use crate::engine::check::scrub::{Finding, Slice, Structure};
+use crate::engine::query::readers::Readers;
 use crate::replication::raft::{EntryId, Index};
 
 pub(super) use compare::DigestJobs;
@@ -74,6 +76,8 @@ const WHOLE_CHECK_TABLES_MIN: usize = 256;
 /// The scrub thread's state.
 struct Scrubber {
     handle: Handle,
+    shared: Arc<SharedState>,
+    readers: Arc<Readers>,
     tasks: Receiver<ScrubTask>,
     settings: ScrubSettings,
     /// Callers waiting for the running scrub.
@@ -116,6 +120,8 @@ pub(super) fn start(handle: Handle, tasks: Receiver<ScrubTask>) -> std::io::Resu
     let (waiting, deferred) = (Vec::new(), VecDeque::new());
     let (has_corrupt_read, heal_at, mismatch) = (false, None, None);
     let scrub = Scrubber {
+        shared: Arc::clone(&handle.channels().shared),
+        readers: Arc::clone(handle.readers()),
         handle,
         tasks,
         settings,
@@ -185,7 +191,7 @@ impl Scrubber {
 
     /// Updates the scrub status that other threads can read.
     fn publish<T>(&self, change: impl FnOnce(&mut SharedScrub) -> T) -> T {
-        change(&mut lock(&self.handle.inner.scrub))
+        change(&mut self.handle.repairs().state())
     }
 
     fn scrub_and_report(&mut self) {
@@ -201,8 +207,7 @@ impl Scrubber {
             state.status.running = None;
             state.status.failure = result.as_ref().err().map(ToString::to_string);
         });
-        if std::mem::take(&mut self.has_corrupt_read) && self.handle.inner.shared.damage().is_none()
-        {
+        if std::mem::take(&mut self.has_corrupt_read) && self.shared.damage().is_none() {
             self.check_unhealed();
         }
         for reply in self.waiting.drain(..) {
@@ -214,7 +219,7 @@ impl Scrubber {
     /// Compares with the peers, and publishes either a match with the majority or the damage.
     fn compare_and_report(&self) {
         let comparison = self.compare();
-        let cluster = self.handle.cluster();
+        let cluster = self.handle.raft().cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
         let voters: Vec<&str> = voters.map(|member| member.id.as_str()).collect();
         match self.evaluate_comparison(&comparison) {
@@ -223,7 +228,7 @@ impl Scrubber {
                 FailedChecks { differs: true, ..FailedChecks::default() },
             ),
             None if comparison.has_majority(&voters) => {
-                self.handle.inner.shared.set_matches_majority(true);
+                self.shared.set_matches_majority(true);
             }
             None => {}
         }
@@ -325,7 +330,7 @@ impl Scrubber {
         mut tables: &[String],
         totals: &mut ScrubTotals,
     ) -> Result<(), ScrubError> {
-        let shared = Arc::clone(&self.handle.inner.shared);
+        let shared = Arc::clone(&self.shared);
         let should_continue = move || !shared.is_stopping();
         if tables.len() >= WHOLE_CHECK_TABLES_MIN
             && self.with_slice(|slice| slice.is_intact(should_continue.clone()))?
@@ -375,9 +380,8 @@ impl Scrubber {
     ) -> Result<T, ScrubError> {
         let mut attempt = 1;
         loop {
-            let inner = &self.handle.inner;
             let message = |connection, reply| WriterMessage::SnapshotSlice { connection, reply };
-            let done = match backups::take_snapshot_by(&inner.readers, &inner.writer, message) {
+            let done = match self.handle.backups().pin_by(message) {
                 Ok(slice) => work(&slice),
                 Err(SnapshotError::Damaged(fault)) => return Err(ScrubError::Damaged(fault)),
                 Err(error) => Err(std::io::Error::other(error)),
@@ -397,7 +401,7 @@ impl Scrubber {
     /// Sleeps long enough to keep within the rate limit.
     fn throttle(&mut self, bytes: u64, began: Instant) -> Result<(), ScrubError> {
         // A damaged node is not throttled, because it must quickly find all of its bad pages.
-        let is_urgent = self.handle.inner.shared.damage().is_some();
+        let is_urgent = self.shared.damage().is_some();
         let time = match self.settings.rate {
             Some(rate) if !is_urgent => {
                 Duration::from_millis(bytes.saturating_mul(1000) / rate.max(1))
@@ -410,7 +414,7 @@ impl Scrubber {
     /// Sleeps while handling incoming tasks. Fails if the scrub must end.
     fn wait(&mut self, time: Duration) -> Result<(), ScrubError> {
         let until = Instant::now() + time;
-        while !self.handle.inner.shared.is_stopping() {
+        while !self.shared.is_stopping() {
             match self.tasks.recv_deadline(until) {
                 Ok(ScrubTask::Scrub(reply)) => self.waiting.extend(reply),
                 Ok(ScrubTask::FetchBody(sha256)) => self.fetch_body(&sha256),
@@ -442,7 +446,7 @@ impl Scrubber {
         findings.extend(difference);
         if !findings.is_empty() {
             self.record_damage(&findings, failed_checks);
-        } else if let Some(description) = self.handle.inner.shared.damage() {
+        } else if let Some(description) = self.shared.damage() {
             self.clear_if_disproved(&description, &skipped, &comparison);
         } else {
             log::info!("the database was scrubbed: {pages} pages, and nothing is wrong");

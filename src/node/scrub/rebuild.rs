@@ -22,7 +22,7 @@ use crate::engine::salvage::{self, DamagedSnapshot, SalvageError};
 use crate::engine::state_pages::StatePages;
 use crate::engine::temporary_vfs;
 use crate::node::handle::Handle;
-use crate::node::handle::backups::{self, SnapshotError};
+use crate::node::handle::backups::SnapshotError;
 use crate::node::requests::{LoadError, ProposeError};
 use crate::node::salvage::{RemainsReplay, ReplayStart};
 
@@ -92,18 +92,20 @@ impl RebuildAttempts {
     /// Whether a rebuild should be attempted now. The first call that finds one possible starts the
     /// wait for the peers.
     pub(super) fn is_due(&mut self, node: &Handle) -> bool {
-        let wait = if node.cluster().members.len() > 1 { PEERS_WAIT } else { Duration::ZERO };
-        node.may_rebuild()
-            && self.healed_at_row_loss != Some(node.pages_healed())
+        let wait =
+            if node.raft().cluster().members.len() > 1 { PEERS_WAIT } else { Duration::ZERO };
+        node.health().may_rebuild()
+            && self.healed_at_row_loss != Some(node.repairs().pages_healed())
             && *self.not_before.get_or_insert(Instant::now() + wait) <= Instant::now()
     }
 
     pub(super) fn run(&mut self, node: &Handle) {
-        let (temp_dir, state) = (node.folder().join(TEMP_DIR), &node.inner.shared.rebuild);
-        if !node.inner.shared.consensus.is_leading() || state.get().awaits_backups {
+        let (temp_dir, state) = (node.folder().join(TEMP_DIR), &node.channels().shared.rebuild);
+        if !node.channels().shared.consensus.is_leading() || state.get().awaits_backups {
             return;
         }
-        let (pages, healed) = (node.unhealed_pages().len(), node.pages_healed());
+        let (pages, healed) =
+            (node.repairs().unhealed_pages().len(), node.repairs().pages_healed());
         let rebuilt = rebuild(node, &temp_dir);
         state.edit().is_running = false;
         fs::remove_dir_all(&temp_dir).ok();
@@ -126,18 +128,18 @@ impl RebuildAttempts {
 }
 
 fn rebuild(node: &Handle, temp_dir: &Path) -> Result<(), RebuildError> {
-    let inner = &node.inner;
-    let take_snapshot = || backups::take_snapshot(inner).map(DamagedSnapshot);
+    let (shared, log) = (&node.channels().shared, node.entries().log());
+    let take_snapshot = || node.backups().pin().map(DamagedSnapshot);
     let state: Arc<dyn StatePages> = Arc::new(take_snapshot()?);
     if !salvage::has_all_rows(&state)? {
         return Err(RebuildError::RowsLost);
     }
     let needed = FREE_SPACE_FACTOR * u64::from(state.pages()) * u64::from(state.page_bytes());
     drop(state);
-    if node.space().reclaim(node.folder(), needed, os::SpaceNeed::Write)? < needed {
+    if node.disk().space().reclaim(node.folder(), needed, os::SpaceNeed::Write)? < needed {
         return Err(RebuildError::NoSpace(needed));
     }
-    inner.shared.rebuild.edit().is_running = true;
+    shared.rebuild.edit().is_running = true;
     fs::create_dir_all(temp_dir)?;
     let state = take_snapshot()?;
     let applied = state.0.at().index;
@@ -146,14 +148,13 @@ fn rebuild(node: &Handle, temp_dir: &Path) -> Result<(), RebuildError> {
     drop(state);
     // Replay the remaining log entries on the copy, because the writer thread cannot apply an entry
     // that changes a lost page.
-    let last = inner.log.last();
+    let last = log.last();
     let body_of = |sha256: &str| {
-        let path = inner.loads.body_refs.path_to_use(sha256).ok().flatten();
+        let path = node.loads().uploads().body_refs.path_to_use(sha256).ok().flatten();
         path.ok_or_else(|| format!("the file bodies/{sha256} is missing or damaged"))
     };
-    RemainsReplay::new(&mut remains, &body_of, ReplayStart::Exact, applied)
-        .run(&inner.log, last.index)?;
-    let (path, shared) = (temp_dir.join("database"), Arc::clone(&inner.shared));
+    RemainsReplay::new(&mut remains, &body_of, ReplayStart::Exact, applied).run(log, last.index)?;
+    let (path, shared) = (temp_dir.join("database"), Arc::clone(shared));
     let file = temporary_vfs::create(&path)?;
     let state: Arc<dyn StatePages> = Arc::new(remains);
     let losses = salvage::copy_rows(&state, &path, Box::new(move || !shared.is_stopping()))?;
@@ -161,5 +162,5 @@ fn rebuild(node: &Handle, temp_dir: &Path) -> Result<(), RebuildError> {
     if let Some(loss) = losses.into_iter().next() {
         return Err(RebuildError::NotExact(loss));
     }
-    Ok(node.load_after(last, file.reader())?)
+    Ok(node.loads().load_after(node.request(), last, file.reader())?)
 }

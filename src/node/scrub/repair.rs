@@ -20,10 +20,14 @@ use serde_json::{Value, json};
 use super::error::{RepairError, RepairRefusal};
 use super::{Scrubber, damage};
 use crate::engine::files::checksum::PageId;
+use crate::engine::query::readers::Readers;
 use crate::node::handle::Handle;
 use crate::node::joining::messages::MemberRequest;
-use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterMessage, ask};
+use crate::node::messages::{
+    ApplyHold, ConsensusEvent, NodeChannels, TaskReply, WriterMessage, ask,
+};
 use crate::node::page_source::{PageRequest, PageResponse};
+use crate::node::shared::SharedState;
 use crate::replication::raft::{EntryId, Index};
 
 /// Interval between requests to the leader. Each response reports the progress.
@@ -75,18 +79,18 @@ pub(in crate::node) fn answer_state(
         RepairRequest::deserialize(request).unwrap_or_default();
     let member = caller.ok_or(RepairRefusal::Incomplete("valid member field"))?.member;
     let applied = applied.ok_or(RepairRefusal::Incomplete("applied index"))?;
-    let inner = &handle.inner;
-    if let Some(damage) = inner.shared.damage() {
+    let NodeChannels { events, shared, .. } = handle.channels();
+    if let Some(damage) = shared.damage() {
         return Err(RepairRefusal::Damaged(damage));
     }
-    let own = inner.shared.writer.applied();
+    let own = shared.writer.applied();
     if own < applied {
         return Err(RepairRefusal::Behind { own, wanted: applied });
     }
     let to = member.node_id();
     let event = |reply| ConsensusEvent::SendSnapshot { to: to.clone(), reply };
-    ask(&inner.events, event).ok_or(RepairRefusal::Stopping)??;
-    let peers = handle.peers();
+    ask(events, event).ok_or(RepairRefusal::Stopping)??;
+    let peers = handle.raft().peers();
     let sent = peers.iter().find(|peer| peer.link.id == to).and_then(|peer| peer.link.snapshot);
     Ok(json!(RepairProgress { sent: sent.map_or(0, |(sent, _)| sent) }))
 }
@@ -100,11 +104,11 @@ pub(in crate::node) fn answer_body(
         RepairRequest::deserialize(request).unwrap_or_default();
     let to = caller.ok_or(RepairRefusal::Incomplete("valid member field"))?.member.node_id();
     let sha256 = sha256.ok_or(RepairRefusal::Incomplete("sha256"))?;
-    if handle.inner.loads.body_refs.path_of(&sha256).is_none() {
+    if handle.loads().uploads().body_refs.path_of(&sha256).is_none() {
         return Err(RepairRefusal::NoBody);
     }
     handle
-        .inner
+        .channels()
         .events
         .send(ConsensusEvent::SendBody { to, sha256 })
         .map_err(|_| RepairRefusal::Stopping)?;
@@ -114,7 +118,7 @@ pub(in crate::node) fn answer_body(
 impl Scrubber {
     /// Asks each peer for a body until one agrees to send it.
     pub(in crate::node) fn fetch_body(&self, sha256: &str) {
-        let cluster = self.handle.cluster();
+        let cluster = self.handle.raft().cluster();
         let caller = Some(self.handle.monitor().join_state.introduction());
         let request =
             json!(RepairRequest { caller, applied: None, sha256: Some(sha256.to_owned()) });
@@ -151,25 +155,25 @@ impl Scrubber {
     fn repair(&mut self) -> Result<(), RepairError> {
         self.transfer_leadership()?;
         self.save_database().map_err(|error| RepairError::NotSaved(error.to_string()))?;
-        let inner = &self.handle.inner;
+        let NodeChannels { events, writer_queue, shared, .. } = self.handle.channels();
         let (done, result) = bounded(1);
         let hold =
             |begun| WriterMessage::ApplyHold { hold: ApplyHold { done, snapshot: None }, begun };
-        let applied = ask(&inner.writer, hold).ok_or(RepairError::Stopping)?;
+        let applied = ask(writer_queue, hold).ok_or(RepairError::Stopping)?;
         log::warn!(
             "the database is to be replaced with the leader's, from entry {} on",
             applied.index
         );
-        drop(inner.events.send(ConsensusEvent::AwaitSnapshot { is_awaited: true }));
+        drop(events.send(ConsensusEvent::AwaitSnapshot { is_awaited: true }));
         let outcome = self.await_snapshot(applied, &result);
-        drop(inner.events.send(ConsensusEvent::AwaitSnapshot { is_awaited: false }));
-        drop(inner.writer.send(WriterMessage::Resume));
+        drop(events.send(ConsensusEvent::AwaitSnapshot { is_awaited: false }));
+        drop(writer_queue.send(WriterMessage::Resume));
         let last = outcome?;
-        inner.shared.set_damage(None);
+        shared.set_damage(None);
         damage::clear(self.handle.folder());
         let comparison = self.compare();
         if let Some(finding) = self.evaluate_comparison(&comparison) {
-            inner.shared.set_damage(Some(finding.to_string()));
+            shared.set_damage(Some(finding.to_string()));
             return Err(RepairError::StillDiffers(finding));
         }
         log::warn!("the database was replaced with the leader's as of entry {}", last.index);
@@ -177,12 +181,12 @@ impl Scrubber {
     }
 
     fn transfer_leadership(&self) -> Result<(), RepairError> {
-        let shared = &self.handle.inner.shared;
+        let shared = &self.shared;
         let until = Instant::now() + LEAD_MAX;
         let mut last_error = RepairError::NoLeader;
         while Instant::now() < until && !shared.is_stopping() {
             if shared.consensus.is_leading() {
-                if let Err(error) = self.handle.step_down(None) {
+                if let Err(error) = self.handle.admin().step_down(None) {
                     last_error = RepairError::StillLeads(error);
                 }
             } else if shared.consensus.has_leader() {
@@ -210,7 +214,7 @@ impl Scrubber {
             }
             let until = Instant::now() + ASK_EVERY;
             while Instant::now() < until {
-                if self.handle.inner.shared.is_stopping() {
+                if self.shared.is_stopping() {
                     break 'asking;
                 }
                 match result.recv_timeout(POLL_EVERY) {
@@ -224,7 +228,7 @@ impl Scrubber {
 
     /// Requests the leader's database, and returns the bytes sent so far.
     fn ask_leader(&self, applied: EntryId) -> Result<u64, RepairError> {
-        let cluster = self.handle.cluster();
+        let cluster = self.handle.raft().cluster();
         let leader = cluster.leader().ok_or(RepairError::NoLeader)?;
         let caller = Some(self.handle.monitor().join_state.introduction());
         let request = json!(RepairRequest { caller, applied: Some(applied.index), sha256: None });
@@ -236,19 +240,18 @@ impl Scrubber {
 /// Handles a member's request for a page. A damaged node answers too, because the page is verified
 /// against the requested checksum.
 pub(in crate::node) fn answer_page(
-    handle: &Handle,
+    readers: &Readers,
     request: &Value,
 ) -> Result<Value, RepairRefusal> {
     let PageRequest { page, sum } = PageRequest::deserialize(request).unwrap_or_default();
     let page = page.ok_or(RepairRefusal::Incomplete("page"))?;
     let id = PageId { page, sum: sum.ok_or(RepairRefusal::Incomplete("sum"))? };
-    let bytes = handle.inner.readers.find_page(id).ok_or(RepairRefusal::NoBody)?;
+    let bytes = readers.find_page(id).ok_or(RepairRefusal::NoBody)?;
     Ok(json!(PageResponse { bytes: STANDARD.encode(bytes) }))
 }
 
 /// Handles the call `sound`. Returns the last applied entry, if the database has no known damage.
-pub(in crate::node) fn answer_health(handle: &Handle) -> Value {
-    let (shared, readers) = (&handle.inner.shared, &handle.inner.readers);
+pub(in crate::node) fn answer_health(shared: &SharedState, readers: &Readers) -> Value {
     let is_intact = shared.damage().is_none() && readers.unhealed().is_empty();
     let disk = is_intact.then(|| shared.writer.disk());
     let (applied, changed) = disk.map(|disk| (disk.applied.index, disk.changed.index)).unzip();

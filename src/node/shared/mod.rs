@@ -38,7 +38,7 @@ use crate::replication::raft::{EntryId, Index, NodeId};
 
 pub(super) use consensus::{RaftView, ReplicationState};
 pub(crate) use request_gate::Admission;
-pub(super) use request_gate::RequestPermit;
+pub(super) use request_gate::{AdmissionSlot, RequestPermit};
 pub(super) use writer::{ChangeNotifier, DiskHang, LeaseHolder, NotApplied};
 
 /// Limit on queued rank queries, far above the number of voters. A further query is dropped and

@@ -5,7 +5,6 @@
 //! a new generation lets the leader wait for the older requests while it still admits new ones.
 //! `node::consensus` closes and opens the gate.
 
-use std::cell::RefCell;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -14,16 +13,21 @@ use crate::common::os::lock;
 /// Marks a request as in progress until it is dropped.
 pub(in crate::node) type RequestPermit = Arc<()>;
 
-thread_local! {
-    /// The admission of the request that this thread serves.
-    static ADMISSION: RefCell<Weak<Admission>> = const { RefCell::new(Weak::new()) };
-}
-
-/// The permit of a request with several steps, such as an upload. While it exists, its thread
+/// The permit of a request with several steps, such as an upload. While it exists, that request
 /// passes through the gate even if the gate is closed.
 pub(crate) struct Admission {
     permit: RequestPermit,
     _counted: Arc<()>,
+}
+
+/// Where a request records its admission, so that its later steps find it.
+#[derive(Default)]
+pub(in crate::node) struct AdmissionSlot(Mutex<Weak<Admission>>);
+
+impl AdmissionSlot {
+    fn get(&self) -> Option<Arc<Admission>> {
+        lock(&self.0).upgrade()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -46,20 +50,20 @@ struct GateState {
 }
 
 impl RequestGate {
-    /// Returns a permit, after waiting while the gate is closed.
-    pub(in crate::node) fn enter(&self) -> RequestPermit {
-        match ADMISSION.with_borrow(Weak::upgrade) {
+    /// Returns a permit, after waiting while the gate is closed, unless `slot` has an admission.
+    pub(in crate::node) fn enter(&self, slot: &AdmissionSlot) -> RequestPermit {
+        match slot.get() {
             Some(admission) => Arc::clone(&admission.permit),
             None => Arc::clone(&self.when_open().current),
         }
     }
 
-    /// Like [`Self::enter`], but the result covers all remaining steps of this thread's request.
-    pub(in crate::node) fn admit(&self) -> Arc<Admission> {
-        ADMISSION.with_borrow(Weak::upgrade).unwrap_or_else(|| {
-            let permit = self.enter();
+    /// Like [`Self::enter`], but the result covers all remaining steps of the request.
+    pub(in crate::node) fn admit(&self, slot: &AdmissionSlot) -> Arc<Admission> {
+        slot.get().unwrap_or_else(|| {
+            let permit = Arc::clone(&self.when_open().current);
             let admission = Arc::new(Admission { permit, _counted: Arc::clone(&self.admissions) });
-            ADMISSION.set(Arc::downgrade(&admission));
+            *lock(&slot.0) = Arc::downgrade(&admission);
             admission
         })
     }
@@ -122,13 +126,25 @@ mod tests {
     #[test]
     fn a_generation_waits_only_for_earlier_permits() {
         let request_gate = RequestGate::default();
-        let old = request_gate.enter();
+        let old = request_gate.enter(&AdmissionSlot::default());
         assert!(request_gate.advance_generation());
-        let new = request_gate.enter();
+        let new = request_gate.enter(&AdmissionSlot::default());
         assert!(!request_gate.advance_generation());
         drop(old);
         assert!(request_gate.advance_generation() && !request_gate.is_empty());
         drop(new);
         assert!(request_gate.is_empty());
+    }
+
+    #[test]
+    fn an_admitted_request_passes_a_closed_gate() {
+        let (request_gate, slot) = (RequestGate::default(), AdmissionSlot::default());
+        let admission = request_gate.admit(&slot);
+        request_gate.close(Duration::from_mins(1));
+        assert!(request_gate.advance_generation());
+        assert!(Arc::ptr_eq(&request_gate.enter(&slot), &admission.permit));
+        assert!(Arc::ptr_eq(&request_gate.admit(&slot), &admission));
+        drop(admission);
+        assert!(request_gate.is_empty() && !request_gate.has_admissions());
     }
 }

@@ -1,5 +1,5 @@
 //! Enforces a write hold, with which a revert keeps other writes waiting. The database then does
-//! not change between the revert's analysis and its SQL script. `Handle::hold_writes` requests the
+//! not change between the revert's analysis and its SQL script. `WriteHolds::begin` requests the
 //! hold.
 
 use super::Writer;

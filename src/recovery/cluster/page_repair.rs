@@ -131,17 +131,18 @@ pub(super) fn start_page_repair(
         // `tried` holds the pages that the last attempt did not find, and when it ended.
         let (mut tried, mut intact_at) = (None::<(Vec<u32>, Instant)>, Instant::now());
         while !stop.is_set() {
-            node.expect_pages_from_backups(tried.is_none() && backups.has_targets());
+            node.repairs().expect_pages_from_backups(tried.is_none() && backups.has_targets());
             std::thread::sleep(POLL_EVERY);
-            let status = node.scrub_status();
+            let status = node.repairs().scrub_status();
             if status.damage.is_none() || !backups.has_targets() {
                 (tried, intact_at) = (None, Instant::now());
                 continue;
             }
-            let wanted = node.unhealed_pages();
+            let wanted = node.repairs().unhealed_pages();
             let is_due =
                 tried.as_ref().is_none_or(|(old, at)| *old != wanted || at.elapsed() > RETRY_AFTER);
-            let awaits_peers = node.cluster().members.len() > 1 && intact_at.elapsed() < PEERS_WAIT;
+            let awaits_peers =
+                node.raft().cluster().members.len() > 1 && intact_at.elapsed() < PEERS_WAIT;
             // Wait for a running scrub (check of all pages), which may find more pages for the same
             // download.
             if is_due && !wanted.is_empty() && !awaits_peers && status.running.is_none() {
@@ -164,7 +165,7 @@ fn repair_pages(
     mut wanted: Vec<u32>,
 ) -> Vec<u32> {
     let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(FREE_SPACE_FACTOR);
-    let space = node.space();
+    let space = node.disk().space();
     let free = space.reclaim(node.folder(), needed, os::SpaceNeed::Write);
     let failures = if free.is_ok_and(|free| free < needed) {
         vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
@@ -173,7 +174,13 @@ fn repair_pages(
             backups.targets().iter().map(|target| target.plan.location()).collect();
         TargetLocation::cache_all(&mut locations, &Downloads::new(node.folder()));
         let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
-        offer_targets((&locations, node.progress().1), workspace, space, &mut wanted, &mut offer)
+        offer_targets(
+            (&locations, node.raft().progress().1),
+            workspace,
+            space,
+            &mut wanted,
+            &mut offer,
+        )
     };
     if !wanted.is_empty() {
         let failures = failures

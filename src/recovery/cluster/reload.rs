@@ -118,7 +118,7 @@ impl ReloadingBackups {
         });
         let file = Some(starting.file.clone());
         reloader.apply(&mut os::lock(&reloader.state), file).map_err(io::Error::other)?;
-        reloader.node.recover_unarchived(reloader.backups.archives().len());
+        reloader.node.entries().recover_unarchived(reloader.backups.archives().len());
         let (weak, watcher): (Weak<Reloader>, _) =
             (Arc::downgrade(&reloader), Arc::clone(&reloader));
         reloader.backups.reload_with(weak);
@@ -146,7 +146,8 @@ impl ReloadingBackups {
         if self.reloader.first.is_some() {
             return None;
         }
-        let (worker, state) = (Arc::clone(&self.worker), self.reloader.node.cluster_state());
+        let (worker, state) =
+            (Arc::clone(&self.worker), self.reloader.node.cluster_state().shared());
         let seen = Cell::new(0);
         Some(Box::new(move || {
             let version = state.get().version();
@@ -219,7 +220,7 @@ impl Reloader {
     fn cluster_targets(&self, file: &BackupFile) -> Vec<TargetSpec> {
         let state = self.node.cluster_state().get();
         let mut targets = TargetSpec::all_in(&state);
-        if self.node.setting_values().is_founder {
+        if self.node.cluster_state().setting_values().is_founder {
             let inherited = InheritedTargets::from_state(&state);
             let is_in_file =
                 |id: &str| file.plans.iter().any(|plan| TargetSummary::from_plan(plan).id == id);
@@ -285,7 +286,7 @@ impl Reloader {
             .targets()
             .iter()
             .for_each(|target| rollback::resume(target, &self.node, self.node.folder()));
-        self.node.change_archives(new.archive_count());
+        self.node.entries().change_archives(new.archive_count());
         self.backups.replace(&new.backups);
         if is_waiting {
             state.tasks = TaskState::Waiting(new);
@@ -311,7 +312,7 @@ impl Reload for Reloader {
     }
 
     fn compare_with_leader(&self) -> Result<(), ReloadError> {
-        let (cluster, mut local) = (self.node.cluster(), self.backups.summaries());
+        let (cluster, mut local) = (self.node.raft().cluster(), self.backups.summaries());
         let Some(leader) = cluster.leader().filter(|leader| leader.id != cluster.id) else {
             return Ok(());
         };
@@ -363,8 +364,8 @@ impl Reload for Reloader {
 /// If there is a rollback marker, waits until the starting `node` knows the cluster's targets.
 fn await_marked_targets(node: &Handle) {
     if rollback::has_marker(node.folder()) {
-        node.await_replay(REPLAY_WAIT_MAX);
+        node.raft().await_replay(REPLAY_WAIT_MAX);
         // A damaged database applies no entries, which must not keep the node from starting.
-        node.wait_applied(APPLY_WAIT_MAX).ok();
+        node.raft().wait_applied(APPLY_WAIT_MAX).ok();
     }
 }

@@ -22,72 +22,72 @@ pub(super) const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Source for Handle {
     fn name(&self) -> String {
-        self.cluster_name()
+        self.raft().cluster_name()
     }
 
     fn may_write(&self) -> bool {
         // A backup taken before a restore finishes could replace the backup that the restore needs.
-        self.is_leader() && self.is_caught_up() && !self.is_restoring()
+        self.raft().is_leader() && self.raft().is_caught_up() && !self.health().is_restoring()
     }
 
     fn term(&self) -> u64 {
-        Self::term(self)
+        self.raft().term()
     }
 
     fn confirm_lead(&self) -> Result<u64, NotLeading> {
-        Self::confirm_lead(self, CONFIRM_MAX).map_err(|error| match error {
+        self.leadership().confirm_lead(CONFIRM_MAX).map_err(|error| match error {
             ReadError::TimedOut => NotLeading::Unconfirmed,
             _ => NotLeading::Deposed,
         })
     }
 
     fn applied(&self) -> u64 {
-        self.progress().1
+        self.raft().progress().1
     }
 
     fn applied_time(&self) -> i64 {
-        Self::applied_time(self)
+        self.database().applied_time()
     }
 
     fn lineage(&self) -> (u64, Lineage) {
-        Self::lineage(self)
+        self.database().lineage()
     }
 
     fn content_tag(&self) -> String {
-        Self::content_tag(self)
+        self.backups().content_tag()
     }
 
     fn database_bytes(&self) -> Option<u64> {
-        Self::database_bytes(self)
+        self.database().bytes()
     }
 
     fn is_current(&self) -> bool {
-        self.damage().is_none()
+        self.health().damage().is_none()
     }
 
     fn snapshot(self: Arc<Self>, archive: Option<usize>) -> Result<BackupSource, String> {
-        if self.await_inherited(APPLY_WAIT_MAX).is_err() {
+        if self.leadership().await_inherited(APPLY_WAIT_MAX).is_err() {
             let reason = "this leader has not applied all acknowledged writes: see quorlite doctor";
-            return Err(self.damage().unwrap_or_else(|| reason.to_owned()));
+            return Err(self.health().damage().unwrap_or_else(|| reason.to_owned()));
         }
-        let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
-        loaded.map_or_else(|| self.take_snapshot(), Ok).map(BackupSource::Snapshot)
+        let loaded = archive.and_then(|archive| self.entries().take_loaded_for(archive));
+        loaded.map_or_else(|| self.backups().take_snapshot(), Ok).map(BackupSource::Snapshot)
     }
 
     fn applied_entries(&self, from: u64, bytes_max: usize) -> Result<Vec<Entry>, String> {
-        Self::applied_entries(self, from, bytes_max)
+        self.entries().read(from, bytes_max)
     }
 
     fn body(&self, sha256: &str) -> Option<DetachedBody> {
-        Some(DetachedBody::Plain(Box::new(self.body_file(sha256)?)))
+        Some(DetachedBody::Plain(Box::new(self.entries().body_file(sha256)?)))
     }
 
     fn is_urgent_after(&self, archived: u64) -> bool {
-        self.has_load_after(archived)
+        self.entries().has_load_after(archived)
     }
 
     fn keep_log_after(&self, archived: u64) {
-        Self::keep_log_after(self, archived);
+        self.entries().keep_log_after(archived);
     }
 
     fn kind(&self) -> SourceKind<'_> {
@@ -97,19 +97,19 @@ impl Source for Handle {
 
 impl ClusterMember for Handle {
     fn is_leader(&self) -> bool {
-        Self::is_leader(self)
+        self.raft().is_leader()
     }
 
     fn leader_address(&self) -> Option<String> {
-        self.cluster().leader().map(|leader| leader.raft_address.clone())
+        self.raft().cluster().leader().map(|leader| leader.raft_address.clone())
     }
 
     fn is_sole_voter(&self) -> bool {
-        Self::is_sole_voter(self)
+        self.raft().is_sole_voter()
     }
 
     fn wait_applied(&self, wait_max: Duration) -> Result<(), String> {
-        Self::wait_applied(self, wait_max)
+        self.raft().wait_applied(wait_max)
     }
 
     fn takeover(&self) -> Option<Fork> {
@@ -121,18 +121,18 @@ impl ClusterMember for Handle {
     }
 
     fn is_empty(&self) -> Result<bool, String> {
-        Self::is_empty(self)
+        self.database().is_empty()
     }
 
     fn last_restore(&self) -> u64 {
-        Self::last_restore(self)
+        self.database().last_restore()
     }
 
     fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) -> bool {
         // With `peers.json`, the operator has given up the writes that no survivor had.
-        let stops = term >= self.recovery_term();
+        let stops = term >= self.raft().recovery_term();
         if stops {
-            self.report_rollback(reason);
+            self.health().report_rollback(reason);
         }
         stops
     }
@@ -142,11 +142,11 @@ impl ClusterMember for Handle {
     }
 
     fn space_source(&self) -> SpaceSource {
-        self.space().clone()
+        self.disk().space().clone()
     }
 
     fn begin_work(&self) -> Option<ListedWork> {
         let client = WorkClient { is_node: true, ..WorkClient::default() };
-        Some(self.running().begin(WorkKind::Backup, client))
+        Some(self.work().running().begin(WorkKind::Backup, client))
     }
 }

@@ -13,6 +13,7 @@
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::sql::{Rehearsed, RevertTarget, SharedEntry};
@@ -21,7 +22,7 @@ use crate::engine::compare::Comparison;
 use crate::engine::history::{self, HistoryPage, LoggedStatement};
 use crate::engine::undo_log::{UndoKind, UndoReader};
 use crate::engine::virtual_file::{self, TempCopy, VirtualDatabase};
-use crate::node::Handle;
+use crate::node::TimeTravel;
 use crate::recovery::restore::format::log_file::is_load;
 use crate::recovery::restore::reading::store::ArchiveError;
 use crate::recovery::restore::{Archive, StateSteps};
@@ -74,7 +75,7 @@ enum HistoryStore {
     /// The node's undo log. The dry run's changes spill into `dir`.
     Local {
         undo_log: UndoReader,
-        node: Handle,
+        time_travel: Arc<TimeTravel>,
         dir: PathBuf,
     },
     Archive(Box<Archive>),
@@ -83,8 +84,8 @@ enum HistoryStore {
 }
 
 impl RevertSource {
-    pub(crate) fn local(undo_log: UndoReader, node: Handle, dir: PathBuf) -> Self {
-        Self::new(HistoryStore::Local { undo_log, node, dir })
+    pub(crate) fn local(undo_log: UndoReader, time_travel: Arc<TimeTravel>, dir: PathBuf) -> Self {
+        Self::new(HistoryStore::Local { undo_log, time_travel, dir })
     }
 
     pub(crate) fn archive(archive: Archive) -> Self {
@@ -149,8 +150,8 @@ impl RevertSource {
     /// Picks up the entries written in the meantime, and returns the last available entry.
     pub(super) fn catch_up<H: RevertHost>(&mut self) -> HostResult<u64, H> {
         Ok(match &mut self.records {
-            HistoryStore::Local { undo_log, node, .. } => {
-                *undo_log = node.time_travel()?;
+            HistoryStore::Local { undo_log, time_travel, .. } => {
+                *undo_log = time_travel.open()?;
                 undo_log.newest().entry
             }
             HistoryStore::Archive(archive) => archive.catch_up()?,

@@ -136,7 +136,7 @@ impl SetupHandler {
         if config.users.file == Some(setup.0.join(super::USERS)) {
             api.all_users.set_initial(&super::keys::FIRST_USERS);
         }
-        let secret = SecretRegister::new(setup.clone(), node.clone(), Arc::clone(&api));
+        let secret = SecretRegister::new(setup.clone(), Arc::clone(node.raft()), Arc::clone(&api));
         let keys = KeySteps::new(config, setup.clone(), node.clone(), Arc::clone(&api));
         let has_owner_login = Mutex::default();
         Some(Self {
@@ -201,8 +201,10 @@ impl SetupHandler {
                 return Err(SetupError::OldFlags);
             }
             pending = self.pending.after_reload();
-            pending.extend(self.node.setting_values().overridden());
-            if self.flags.lines().any(|line| line == "-fk=false") && self.node.has_foreign_keys() {
+            pending.extend(self.node.cluster_state().setting_values().overridden());
+            if self.flags.lines().any(|line| line == "-fk=false")
+                && self.node.foreign_keys().are_enforced()
+            {
                 let reason = "the cluster still enforces foreign keys, because -fk=false only leaves \
                            them as they are: run quorlite settings set fk false";
                 pending.insert("fk".to_owned(), reason.to_owned());
@@ -222,14 +224,14 @@ impl SetupHandler {
         for name in [OWNER_PASSWORD, RETIRED] {
             files.extend(self.setup.read(name).map(|text| (name.to_owned(), text)));
         }
-        let nodes = Some(self.node.raft_ids());
+        let nodes = Some(self.node.raft().raft_ids());
         let members = [self.advertised.clone()].into_iter().chain(others).collect();
         let further = self.locator.iter().flat_map(|locator| locator.all_addresses()).collect();
         Ok(json!(SetupGrant { members, further, files, nodes, pending: Some(pending) }).to_string())
     }
 
     fn others(&self) -> Vec<Member> {
-        let cluster = self.node.cluster();
+        let cluster = self.node.raft().cluster();
         cluster.members.into_values().filter(|member| member.id != cluster.id).collect()
     }
 
@@ -257,7 +259,7 @@ impl SetupHandler {
             if !lines.is_empty()
                 && *known != lines
                 && self.setup.write(MEMBERS, &lines).is_ok()
-                && self.node.cluster().leader.is_some()
+                && self.node.raft().cluster().leader.is_some()
                 && self.secret.sync().is_ok()
             {
                 *known = lines;

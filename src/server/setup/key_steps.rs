@@ -98,7 +98,7 @@ impl KeySteps {
             KeyStep::Take(files) => self.setup.store_next_keys(files).map(|()| false)?,
             KeyStep::Finish { kept, hashes } => self.finish(kept, hashes)?,
         };
-        let (cluster, other_secrets) = (self.node.cluster(), self.other_secrets());
+        let (cluster, other_secrets) = (self.node.raft().cluster(), self.other_secrets());
         let (id, members) = (cluster.id, cluster.members.into_values().collect());
         let obstacle = if matches!(step, KeyStep::Report) { self.obstacle() } else { None };
         let is_guarded = self.is_guarded;
@@ -121,24 +121,29 @@ impl KeySteps {
             }
             Ok::<(), SetupError>(())
         };
-        let mut others = self.node.cluster().members;
+        let mut others = self.node.raft().cluster().members;
         others.retain(|id, _| !kept.contains(id));
-        if self.node.is_leader() {
+        if self.node.raft().is_leader() {
             if self
                 .node
-                .change_cluster_state("rekey", &WriteOptions::default(), set_passwords)
+                .cluster_state()
+                .change(self.node.request(), "rekey", &WriteOptions::default(), set_passwords)
                 .is_err()
             {
                 return Ok(false);
             }
             for id in others.keys() {
-                self.node.remove(id).map_err(|error| SetupError::Refused(error.to_string()))?;
+                self.node
+                    .admin()
+                    .remove(id)
+                    .map_err(|error| SetupError::Refused(error.to_string()))?;
             }
         }
         let state = self.node.cluster_state().get();
         let mut wanted = ClusterState::clone(&state);
         set_passwords(&mut wanted)?;
-        let is_current = self.node.cluster().leader.is_some() && self.node.is_caught_up();
+        let is_current =
+            self.node.raft().cluster().leader.is_some() && self.node.raft().is_caught_up();
         Ok(is_current && others.is_empty() && wanted == *state)
     }
 
@@ -164,7 +169,7 @@ impl KeySteps {
                 target.place()
             )
         }));
-        if self.node.setting_values().get(Setting::CDC) != CDC_OFF {
+        if self.node.cluster_state().setting_values().get(Setting::CDC) != CDC_OFF {
             lines.insert("the credentials for the cdc-config endpoint".to_owned());
         }
         lines

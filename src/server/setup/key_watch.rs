@@ -35,16 +35,18 @@ pub(in crate::server) fn watch_keys(
             log::info!("this node has received new keys: restarting");
             return restart();
         }
-        let (cluster, (polls, asking)) = (node.cluster(), &mut *os::lock(&state));
+        let (cluster, (polls, asking)) = (node.raft().cluster(), &mut *os::lock(&state));
         *polls = if cluster.leader.is_some() { 0 } else { *polls + 1 };
         if *polls == 0 {
-            node.set_key_advice(None);
+            node.network().set_key_advice(None);
         } else if *polls % POLLS_BETWEEN == FIRST_POLL && asking.iter().all(JoinHandle::is_finished)
         {
             // Use a separate thread, so that an unreachable peer does not delay the other poll
             // tasks.
             let (setup, node) = (setup.clone(), node.clone());
-            *asking = os::spawn("keys", move || node.set_key_advice(advise(&setup, &cluster))).ok();
+            *asking =
+                os::spawn("keys", move || node.network().set_key_advice(advise(&setup, &cluster)))
+                    .ok();
         }
     }))
 }

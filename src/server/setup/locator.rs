@@ -181,7 +181,7 @@ impl Locator {
 
     /// Returns what this host reports to its peers about its addresses.
     fn introduction(&self, change: u64) -> HostAddresses {
-        let (node, all) = (self.node.raft_id(), own_pairs(&self.given));
+        let (node, all) = (self.node.raft().raft_id(), own_pairs(&self.given));
         HostAddresses { node, all, lacks_advertised: self.lacks_advertised(), change }
     }
 
@@ -194,7 +194,9 @@ impl Locator {
     fn publish(&self, book: &AddressBook) {
         let by_node =
             book.peers.iter().map(|(id, peer)| (id.clone(), peer.route.clone())).collect();
-        self.node.set_routes(PeerRoutes { by_node, lacks_own_address: self.lacks_advertised() });
+        self.node
+            .network()
+            .set_routes(PeerRoutes { by_node, lacks_own_address: self.lacks_advertised() });
     }
 }
 
@@ -202,7 +204,7 @@ impl Search {
     /// Records what has changed since the last call, and returns whether a search is due.
     fn is_due(&mut self) -> bool {
         let Locator { node, callers, .. } = &*self.locator;
-        let (local, contact) = (LocalAddress::all(), node.peer_contact());
+        let (local, contact) = (LocalAddress::all(), node.network().peer_contact());
         if local != self.local {
             self.locator.publish(&self.book);
         }
@@ -217,7 +219,7 @@ impl Search {
 
     /// Searches once. Returns true if the node is to restart with another address.
     fn run(&mut self) -> bool {
-        let is_alone = self.contact.listed.keys().eq([&self.locator.node.raft_id()]);
+        let is_alone = self.contact.listed.keys().eq([&self.locator.node.raft().raft_id()]);
         let seen = if is_alone { Vec::new() } else { self.probe_peers() };
         self.record(&seen);
         let best = if is_alone { self.address_alone() } else { self.address_with_peers(&seen) };
@@ -236,9 +238,9 @@ impl Search {
             return false;
         }
         log::warn!("this machine's address is now {new} instead of {old}: restarting");
-        if !is_alone && !is_lost && node.is_leader() {
+        if !is_alone && !is_lost && node.raft().is_leader() {
             // If this fails, the others elect a leader.
-            node.step_down(None).ok();
+            node.admin().step_down(None).ok();
         }
         true
     }
@@ -255,7 +257,7 @@ impl Search {
         let mut ask = |mut addresses: Vec<String>| {
             addresses.retain(|address| tried.insert(address.clone()));
             let mut seen = sightings::probe_all(&addresses, &question, way);
-            seen.retain(|peer| peer.node != node.raft_id());
+            seen.retain(|peer| peer.node != node.raft().raft_id());
             seen
         };
         let mut known = Vec::from_iter(self.contact.listed.values().cloned());
@@ -277,7 +279,7 @@ impl Search {
     /// Whether all other members have responded.
     fn is_complete(&self, seen: &[Sighting]) -> bool {
         let is_found = |id: &String| {
-            *id == self.locator.node.raft_id() || seen.iter().any(|peer| peer.node == *id)
+            *id == self.locator.node.raft().raft_id() || seen.iter().any(|peer| peer.node == *id)
         };
         !self.contact.listed.is_empty() && self.contact.listed.keys().all(is_found)
     }

@@ -18,7 +18,7 @@ use super::token::TokenSecret;
 use super::{SECRET, SetupDir, SetupError};
 use crate::api::Api;
 use crate::common::os;
-use crate::node::{Handle, Member};
+use crate::node::{Member, RaftStatus};
 
 /// How long a member may take to store the secret, including a sync on a slow SD card.
 const ASK_MAX: Duration = Duration::from_secs(3);
@@ -43,23 +43,23 @@ enum SecretAnswer {
 
 pub(in crate::server) struct SecretRegister {
     setup: SetupDir,
-    node: Handle,
+    raft: Arc<RaftStatus>,
     api: Arc<Api>,
     /// Held while the file of the secret is compared and replaced.
     storing: Mutex<()>,
 }
 
 impl SecretRegister {
-    pub(super) fn new(setup: SetupDir, node: Handle, api: Arc<Api>) -> Self {
-        Self { setup, node, api, storing: Mutex::default() }
+    pub(super) fn new(setup: SetupDir, raft: Arc<RaftStatus>, api: Arc<Api>) -> Self {
+        Self { setup, raft, api, storing: Mutex::default() }
     }
 
     /// Offers this node's secret to all members, adopts any newer secret, and returns the result.
     /// Fails unless a majority of the voters confirms.
     pub(super) fn sync(&self) -> Result<TokenSecret, SetupError> {
-        let (node, members) = (self.node.raft_id(), self.node.raft_ids());
+        let (node, members) = (self.raft.raft_id(), self.raft.raft_ids());
         let offer = &SecretOffer { node, members, secret: self.store(None)?.text() };
-        let cluster = self.node.cluster();
+        let cluster = self.raft.cluster();
         let answers: Vec<_> = std::thread::scope(|scope| {
             let threads: Vec<_> = cluster
                 .members
@@ -86,7 +86,7 @@ impl SecretRegister {
     /// Offers the secret to one member, and stores the member's secret if it is newer. Returns
     /// `None` if the call or storing fails.
     fn ask(&self, member: &Member, offer: &SecretOffer) -> Option<SecretAnswer> {
-        if member.id == self.node.cluster().id {
+        if member.id == self.raft.cluster().id {
             return Some(SecretAnswer::Stored(offer.secret.clone()));
         }
         let answer =
@@ -111,13 +111,13 @@ impl SecretRegister {
     pub(in crate::server) fn answer(&self, question: &Value) -> Result<Value, SetupError> {
         let store = |text| self.store(TokenSecret::parse(text)).map(|newest| newest.text());
         let offer = SecretOffer::deserialize(question).map_err(|_| SetupError::Removed)?;
-        let members = self.node.raft_ids();
+        let members = self.raft.raft_ids();
         let is_listed = members.contains(&offer.node);
         Ok(json!(if is_listed && members == offer.members {
             SecretAnswer::Stored(store(&offer.secret)?)
         } else if is_listed && self.store(None)?.text() == offer.secret {
             SecretAnswer::Stored(offer.secret.clone())
-        } else if !is_listed && self.node.is_leader() {
+        } else if !is_listed && self.raft.is_leader() {
             SecretAnswer::Removed
         } else {
             SecretAnswer::OtherMembers

@@ -69,8 +69,8 @@ impl Cluster {
         settings.checkpoint_entries = 100;
         let node = Node::start(&settings).unwrap();
         let handle = node.handle();
-        handle.recover_unarchived(usize::from(plan["log"].is_string()));
-        handle.keep_log_after(0);
+        handle.entries().recover_unarchived(usize::from(plan["log"].is_string()));
+        handle.entries().keep_log_after(0);
         wait("the node leads", || handle.may_write());
         match from {
             Some((file, origin)) => load(&handle, file, origin),
@@ -130,7 +130,7 @@ impl Cluster {
     }
 
     fn await_archive(&self) {
-        self.handle.wait_applied(WAIT_MAX).unwrap();
+        self.handle.raft().wait_applied(WAIT_MAX).unwrap();
         let Some(reply) = self.status.archive.request(UploadRequest::Flush) else { return };
         wait("the log is sent", || reply.wait(&|| false).is_some());
         let alarm = self.status.archive.alarm();
@@ -163,12 +163,16 @@ impl Drop for Cluster {
 fn execute(node: &Handle, sql: &str) {
     let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
     let (payload, options) = (Value::from([sql]).to_string(), WriteOptions::default());
-    node.execute(batch, payload.as_bytes(), WAIT_MAX, Allowance::Usual, &options).unwrap();
+    node.writes()
+        .execute(node.request(), batch, payload.as_bytes(), WAIT_MAX, Allowance::Usual, &options)
+        .unwrap();
 }
 
 fn load(node: &Handle, file: &Path, origin: &Lineage) {
     let (mut file, options) = (File::open(file).unwrap(), WriteOptions::default());
-    node.load_from(&mut file, Accept::File, WAIT_MAX, Some(origin), &options).unwrap();
+    node.loads()
+        .load_from(node.request(), &mut file, Accept::File, WAIT_MAX, Some(origin), &options)
+        .unwrap();
 }
 
 fn wait(condition: &str, is_done: impl Fn() -> bool) {

@@ -85,7 +85,10 @@ impl SettingsComparison {
         if InEffectRequest::deserialize(request).is_ok_and(|request| request.changed) {
             self.announcements.fetch_add(1, Ordering::Relaxed);
         }
-        json!(InEffectResponse { id: self.node.cluster().id, in_effect: self.settings_in_effect() })
+        json!(InEffectResponse {
+            id: self.node.raft().cluster().id,
+            in_effect: self.settings_in_effect()
+        })
     }
 
     /// Summarises this node's effective settings. Retries if the cluster's settings change
@@ -112,7 +115,7 @@ impl SettingsComparison {
     fn comparison_inputs(&self) -> ComparisonInputs {
         ComparisonInputs {
             announcements: self.announcements.load(Ordering::Relaxed),
-            members: self.node.cluster().members,
+            members: self.node.raft().cluster().members,
             // Ignore the version, because renewing a lock raises it without changing any setting.
             local: SettingsInEffect { version: 0, ..self.settings_in_effect() },
         }
@@ -144,7 +147,7 @@ impl SettingsComparison {
     /// Fetches one member's settings. Returns `None` if the member does not respond.
     fn fetch_one(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
         let Member { id, raft_address, is_voter, .. } = member.clone();
-        let in_effect = if id == self.node.cluster().id {
+        let in_effect = if id == self.node.raft().cluster().id {
             self.settings_in_effect()
         } else {
             let body = self

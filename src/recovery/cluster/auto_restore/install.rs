@@ -111,7 +111,7 @@ fn run(
                 sleeper.sleep(RETRY_AFTER);
             }
             InstallAttempt::TooEarly => {
-                let follows = node.has_leader() && !node.is_leader();
+                let follows = node.raft().has_leader() && !node.raft().is_leader();
                 if follows && began.take_if(|began| began.elapsed() > WARN_AFTER).is_some() {
                     log::warn!(
                         "auto-restore waits for the leader to restore its backup; if the \
@@ -127,11 +127,11 @@ fn run(
 
 fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
     use ProposeError::{NotLeader, OutcomeUnknown, RefusedBecause, Stopped};
-    let is_leader = node.is_leader();
-    if is_leader && node.wait_applied(WAIT_MAX).is_err() {
+    let is_leader = node.raft().is_leader();
+    if is_leader && node.raft().wait_applied(WAIT_MAX).is_err() {
         return InstallAttempt::TooEarly;
     }
-    match node.is_empty() {
+    match node.database().is_empty() {
         Ok(false) => return InstallAttempt::Done(Restored::NotEmpty),
         Ok(true) if !is_leader => return InstallAttempt::TooEarly,
         Ok(true) => {}
@@ -153,7 +153,7 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
             return InstallAttempt::Failed(format!("cannot read {}: {error}", path.display()));
         }
     };
-    match node.restore_from(&mut file, WAIT_MAX, &restore.origin()) {
+    match node.loads().restore_from(node.request(), &mut file, WAIT_MAX, &restore.origin()) {
         Ok(outcome) => InstallAttempt::Done(outcome),
         Err(LoadError::Overtaken) => InstallAttempt::TooEarly,
         Err(LoadError::Propose(error)) => match error {
@@ -187,7 +187,7 @@ fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
         Restored::Loaded => {
             stats::add(Stat::AutoRestores, 1);
             log::info!("auto-restore: the database was restored from the backup");
-            if node.ignores_foreign_keys() {
+            if node.foreign_keys().are_ignored() {
                 log::warn!("auto-restore: {FOREIGN_KEYS_ARE_OFF}");
             }
         }
@@ -196,5 +196,5 @@ fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
             log::info!("auto-restore is skipped: the cluster has data");
         }
     }
-    node.end_restoring();
+    node.health().end_restoring();
 }

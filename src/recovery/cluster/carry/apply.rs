@@ -17,7 +17,7 @@ impl SourceSettings {
         Self {
             anonymous: users.anonymous_access(&node.cluster_state().get()),
             // The flag `-fk` takes effect only with the first SQL.
-            foreign_keys: node.has_foreign_keys() || node.wants_foreign_keys(),
+            foreign_keys: node.foreign_keys().are_enforced() || node.foreign_keys().are_wanted(),
             is_protected_file: false,
         }
     }
@@ -27,13 +27,13 @@ impl StoredSettings {
     /// Whether a restore applies stored settings to this cluster. It must never have been written
     /// to, as opposed to being empty because its tables were dropped.
     pub(crate) fn are_wanted_by(node: &Handle) -> bool {
-        node.is_empty() == Ok(true) && node.restore_log().changed == 0
+        node.database().is_empty() == Ok(true) && node.history().restore_log().changed == 0
     }
 
     /// Whether the settings come from this node's own cluster, including under a name that it had
     /// before a takeover (a manual failover).
     pub(crate) fn belong_to(&self, node: &Handle) -> bool {
-        self.cluster == node.cluster_name()
+        self.cluster == node.raft().cluster_name()
             || node.monitor().replaced_timelines().contains(&self.cluster)
     }
 
@@ -46,9 +46,10 @@ impl StoredSettings {
         users: &Users,
     ) -> Result<Vec<String>, StateError<E>> {
         let edit = |state: &mut ClusterState| Ok(self.add_to(state, node, users)?);
-        let lines = node.change_cluster_state(author, &WriteOptions::default(), edit)?;
+        let lines =
+            node.cluster_state().change(node.request(), author, &WriteOptions::default(), edit)?;
         if self.enables_foreign_keys(&node.cluster_state().get()) {
-            node.set_foreign_keys(Some(true)).map_err(StateError::Propose)?;
+            node.foreign_keys().set(node.request(), Some(true)).map_err(StateError::Propose)?;
         }
         lines.iter().for_each(|line| log::info!("restored from a backup target: {line}"));
         Ok(lines)
@@ -77,7 +78,7 @@ impl StoredSettings {
                 ));
                 continue;
             };
-            let has_flag = node.setting_values().flags.contains_key(name);
+            let has_flag = node.cluster_state().setting_values().flags.contains_key(name);
             if has_flag || state.get::<ClusterValue>(name).is_some() {
                 lines.push(format!("setting {name}: stays as it is here; it was {value} there"));
             } else {

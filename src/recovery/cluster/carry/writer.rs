@@ -173,7 +173,7 @@ impl SettingsWriter {
         let Some(retention) = self.status.retention() else { return Ok(()) };
         let stamp = SettingsStamp {
             retention: retention.known(),
-            cluster: self.node.cluster_name(),
+            cluster: self.node.raft().cluster_name(),
             settings_version: self.node.cluster_state().get().settings_version(),
             foreign_keys: SourceSettings::in_effect(&self.node, &self.users).foreign_keys,
             users_file: self.users.file_version(),
@@ -213,7 +213,8 @@ impl SettingsWriter {
         // Hashing is slow, and an unencrypted target does not get the result.
         let is_encrypted = self.store.keys.recipients.is_some();
         let file_users = is_encrypted.then(|| self.file_users.get_or_insert_with(hash).1.clone());
-        let (state, local) = (self.node.cluster_state().get(), self.node.setting_values());
+        let (state, local) =
+            (self.node.cluster_state().get(), self.node.cluster_state().setting_values());
         let values = SettingValues::new(&local.flags, local.is_founder, &state);
         let changed =
             Setting::ALL.iter().filter(|setting| values.get(**setting) != setting.default_value());
@@ -221,7 +222,7 @@ impl SettingsWriter {
         StoredSettings {
             version: SETTINGS_FORMAT,
             cluster: stamp.cluster.clone(),
-            entry: self.node.progress().1,
+            entry: self.node.raft().progress().1,
             unix_ms: os::unix_milliseconds(),
             foreign_keys: stamp.foreign_keys,
             anonymous: self.users.anonymous_access(&state),
