@@ -39,6 +39,7 @@
 //! | `cache/` | committed pages that are not yet in the files; the view that reads get |
 //! | `session` | the steps of a session, their results, and its state between requests |
 //! | `history/` | decodes the statements of log entries, and their outcomes |
+//! | `generated_scripts` | the comments that mark the scripts of reverts and table restores |
 //! | `keys/` | the table of idempotency keys: its names, and how it is hidden |
 //! | `locks/` | presents the cluster's locks as a table |
 //! | `capture/` | records changed rows as events, for change data capture |
@@ -80,6 +81,7 @@ pub mod files;
 pub(crate) mod follow;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+pub(crate) mod generated_scripts;
 pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod legacy;

@@ -20,8 +20,8 @@ use crate::client::restore::upload::LOAD_TIMEOUT;
 use crate::client::sender::results::{ResponseBody, StatementError, WriteCounts};
 use crate::client::session::Session;
 use crate::client::temporary::spool::{Spool, SpoolReader, spool_failure};
-use crate::engine::export::dump::terminator;
 use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::schema_sql::terminator;
 
 const NOT_A_DUMP: &str = "the schema can be written directly only in the transaction of a dump, \
                           which has no errors or queries: load the dump with `quorlite restore`";

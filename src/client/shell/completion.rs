@@ -14,8 +14,8 @@ use super::commands::{self, COMMANDS};
 use super::options::MODES;
 use super::schema_cache::{ColumnsByTable, SchemaNameCache};
 use crate::common::os::fs;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::lexer::{Kind, Token, Tokens};
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The SQL keywords offered for completion.
 const KEYWORDS: &str = "ABORT ADD AFTER ALL ALTER ALWAYS ANALYZE AND AS ASC AUTOINCREMENT BEFORE \

@@ -12,8 +12,9 @@ use crate::client::output::{CellValue, LOSSLESS};
 use crate::client::sender::SqlBatch;
 use crate::client::sender::results::{ResponseBody, StatementReply};
 use crate::client::session::Session;
-use crate::engine::export::dump::{ShadowTables, terminated};
 use crate::engine::sql::raw_bytes::definition_text;
+use crate::engine::sql::schema_sql::terminated;
+use crate::engine::sql::virtual_module::ShadowTables;
 
 /// Lists the schema without SQLite's internal objects.
 const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name) FROM sqlite_schema \

@@ -12,10 +12,10 @@ use rusqlite::types::Value;
 use rusqlite::{Connection, Result};
 
 use super::event::CapturedTable;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::redefinition::Redefinition;
 use crate::engine::sql::scan;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The number of leading words of a statement that can contain a table name.
 /// `ALTER TABLE main.a RENAME TO b` has the most.

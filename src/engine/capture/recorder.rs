@@ -23,11 +23,11 @@ use super::event::{self, Capture, CapturedTable};
 use super::hooks::{self, ChangeObserver, RowChange, TransactionEvent};
 use crate::common::os::SpaceSource;
 use crate::common::os::lock;
-use crate::engine::export::dump::{RowStorage, VirtualModule};
 use crate::engine::keys;
 use crate::engine::run::raw;
 use crate::engine::run::schema::SchemaSummary;
 use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::virtual_module::{RowStorage, VirtualModule};
 use crate::engine::write::draft::SpillCounter;
 
 /// The changes to record.

@@ -5,7 +5,7 @@
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The column number that `PRAGMA index_xinfo` reports for the row id.
 pub(super) const ROW_ID: i64 = -1;

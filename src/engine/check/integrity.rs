@@ -17,9 +17,10 @@ use super::error::LoadError;
 use super::index_scan::{self, UnverifiedTables};
 use super::ownership;
 use super::untrusted::CheckCancellation;
-use crate::engine::export::dump::literal::quote_name;
-use crate::engine::export::dump::{RowStorage, VirtualModule, lossy, quote};
 use crate::engine::run::raw;
+use crate::engine::sql::column::lossy;
+use crate::engine::sql::schema_sql::{quote, quote_name};
+use crate::engine::sql::virtual_module::{RowStorage, VirtualModule};
 
 /// Maximum number of errors, and of warnings, to report.
 const REPORTED_MAX: usize = 3;

@@ -10,10 +10,11 @@ use std::path::Path;
 use super::error::LoadError;
 use super::untrusted::open_untrusted;
 use crate::common::os::fs::File;
-use crate::engine::export::dump::{ShadowTables, lossy};
 use crate::engine::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
 use crate::engine::run::raw;
+use crate::engine::sql::column::lossy;
 use crate::engine::sql::scan;
+use crate::engine::sql::virtual_module::ShadowTables;
 use crate::engine::{keys, locks, virtual_file};
 
 pub use crate::engine::sql::queries::{SCHEMA_SQL, count_sql};

@@ -143,7 +143,7 @@ fn run(
         // The public error type has no field for an error code, so callers infer the cause from the
         // message. Add a prefix so that a trigger's message is not mistaken for one of SQLite's.
         StatementResult::Failed(message)
-            if applier.writer.authorizer.cause(&message).is_none()
+            if applier.writer().authorizer.cause(&message).is_none()
                 && SqlCause::classify(None, &message).is_some() =>
         {
             Err(RehearsalError::Failed(format!("a trigger says: {message}")))

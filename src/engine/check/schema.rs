@@ -18,9 +18,9 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
 use super::error::LoadError;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::lexer;
 use crate::engine::sql::scan;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The name of a constraint's index is this prefix, the table name, an underscore and a number.
 const AUTOINDEX_PREFIX: &str = "sqlite_autoindex_";

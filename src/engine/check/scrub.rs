@@ -15,10 +15,10 @@ use rusqlite::{Connection, ErrorCode};
 
 use super::integrity::{self, CheckScope, NO_LIMIT, QUICK_CHECK};
 use crate::common::os::{self, fs};
-use crate::engine::export::dump::lossy;
 use crate::engine::export::snapshot::{Snapshot, read_page};
 use crate::engine::files::page_sums::PageSums;
 use crate::engine::files::{checksum, wal};
+use crate::engine::sql::column::lossy;
 
 /// Maximum findings taken from one `quick_check` message.
 const FAULTS_MAX: usize = 20;

@@ -29,9 +29,10 @@ use super::narrowing::find_filters;
 use super::rows::{self, Counts};
 use crate::engine::check::load;
 use crate::engine::compare::schema::{FileSchema, RowPairs, SchemaObject, TableInfo};
-use crate::engine::export::dump::RowStorage;
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
 use crate::engine::run::connection::cache_kib;
+use crate::engine::sql::schema_sql::quote_name;
+use crate::engine::sql::virtual_module::RowStorage;
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];

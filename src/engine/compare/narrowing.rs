@@ -12,8 +12,8 @@ use crate::engine::compare::changed_rows::{
     ChangedRow, Presence, RowFilter, RowFinder, RowKey, TableRows,
 };
 use crate::engine::compare::schema::{FileSchema, SchemaObject, TableFilters};
-use crate::engine::export::dump::RowStorage;
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
+use crate::engine::sql::virtual_module::RowStorage;
 use crate::engine::virtual_file::{self, RelatedStates};
 
 /// Returns a filter for each table whose changed rows are known. Rows outside a table's filter are

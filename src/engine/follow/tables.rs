@@ -11,7 +11,7 @@ use super::delta::Delta;
 use super::view::{FileIdentity, FileView};
 use crate::engine::btree_page::{BtreePage, DEPTH_MAX};
 use crate::engine::check::load;
-use crate::engine::export::dump::lossy;
+use crate::engine::sql::column::lossy;
 use crate::engine::state_pages::StatePages as _;
 use crate::engine::virtual_file::VirtualDatabase;
 

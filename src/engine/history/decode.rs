@@ -8,8 +8,8 @@
 use serde_json::{Deserializer, Value};
 
 use super::{LEFT_OUT, LOAD, LoggedStatement, REQUEST_SEPARATOR, SCRIPT, TRUNCATED, inference};
+use crate::engine::generated_scripts::REVERT_COMMENT;
 use crate::engine::sql::class::StatementClass;
-use crate::engine::sql::part::REVERT_COMMENT;
 use crate::replication::command::record::{
     RequestRecord, StatementOutcome, StatementRecord, WriteOrigin,
 };

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize, de};
 use serde_json::{Map, Value};
 
 pub(crate) use self::decode::{is_sql_restore, newest_first, requests};
-use super::sql::part;
+use super::generated_scripts;
 use super::sql::splitter::Splitter;
 use crate::replication::command::record::{StatementOutcome, StatementRecord, WriteOrigin};
 
@@ -161,7 +161,7 @@ impl LoggedStatement {
     /// `None` for an ordinary request, even if it contains the same comment.
     pub(crate) fn script_comment(&self) -> Option<&str> {
         let may_be_script = self.origin.is_none_or(|origin| origin == WriteOrigin::Script);
-        part::script_comment(&self.sql).filter(|_| may_be_script)
+        generated_scripts::script_comment(&self.sql).filter(|_| may_be_script)
     }
 
     /// The SQL statements of the text in order, each with its outcome.

@@ -7,10 +7,10 @@
 use rusqlite::{Connection, Result};
 
 use super::{NAMES, PLAIN, SPARE, definition, names_sql, tables};
-use crate::engine::export::dump::with_writable_schema;
 use crate::engine::locks;
 use crate::engine::run::authorizer::Authorizer;
 use crate::engine::run::schema;
+use crate::engine::sql::schema_sql::with_writable_schema;
 
 /// Whether `wanted` exists and no other table has one of the three names. This reads no page.
 fn is_only(connection: &Connection, wanted: &str) -> Result<bool> {

@@ -16,7 +16,7 @@
 
 pub(super) mod gathering;
 pub(super) mod hiding;
-mod statements;
+pub(super) mod statements;
 
 use rusqlite::{Connection, Result};
 
@@ -44,7 +44,7 @@ pub(super) struct DumpProgress {
     replaces_keys: Option<bool>,
     /// Whether the existing table gave up the plain name to the dump, and must get it back at the
     /// end of the request or transaction.
-    pub(super) has_taken_plain_name: bool,
+    has_taken_plain_name: bool,
 }
 
 pub(super) fn definition(name: &str) -> String {

@@ -1,20 +1,35 @@
-//! The connection settings and restrictions under which release 0.1.0 ran SQL.
+//! The connection, the restrictions and the script syntax with which release 0.1.0 ran SQL.
 //!
 //! That release logged SQL instead of changed pages. Such a log entry must have the same effect on
 //! every node and at every replay, so a statement that 0.1.0 refused must fail here too. These
 //! rules must therefore never change.
 
+use std::io::{self, BufRead as _, BufReader, Read};
+
 use rusqlite::config::DbConfig;
 use rusqlite::functions::FunctionFlags;
-use rusqlite::hooks::{AuthAction, AuthContext};
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, Error, Result};
 
+use crate::common::memory;
+use crate::common::text::Utf8;
+use crate::engine::run::authorizer::{self, Authorizer, ConnectionMode, Verdict};
+use crate::engine::run::connection::{self, VALUE_BYTES_MAX, WriteConnection, WriterSettings};
+use crate::engine::run::denial::AuthorizerDenial;
+use crate::engine::run::fault::Fault;
+use crate::engine::run::instruction_limit::Interrupter;
+use crate::engine::run::search;
 use crate::engine::sql::part::ScriptStatement;
 use crate::engine::sql::scan;
+use crate::engine::sql::splitter::{
+    CHUNK_BYTES, STATEMENT_BYTES_MAX, Splitter, TOO_LONG, UNCLOSED_BYTES_MAX, UNCLOSED_QUOTE,
+    invalid,
+};
+use crate::engine::write::draft::{DraftFiles, PagedFiles};
 
 /// The error for SQL that is allowed only once the cluster replicates pages.
-pub(in crate::engine) const REFUSAL: &str = "not authorized until all nodes are upgraded: temporary \
+const REFUSAL: &str = "not authorized until all nodes are upgraded: temporary \
     objects, connection settings, and values that differ between nodes";
 
 const FUNCTION_ARGUMENTS_MAX: i32 = 127;
@@ -46,19 +61,54 @@ const PRAGMAS_READ: &str = "auto_vacuum automatic_index busy_timeout cache_size 
     schema_version secure_delete synchronous temp_store threads trusted_schema wal_autocheckpoint \
     writable_schema";
 
+/// Opens a connection to a draft. It has no extensions, because nodes may load different ones.
+pub(super) fn open(
+    files: &DraftFiles,
+    settings: WriterSettings,
+    interrupter: Interrupter,
+) -> Result<WriteConnection, Fault> {
+    let files = PagedFiles::new(&files.draft, &files.folder);
+    let mut writer = connection::open_draft_with(files, settings, interrupter, configure)?;
+    let restrict = || {
+        refuse_total_changes(&writer.connection)?;
+        writer.authorizer.install_rules(writer.connection.exclusively(), authorize)?;
+        // That release did not check the names in the schema before a DROP or an ALTER.
+        writer.authorizer.has_exact_names.set(true);
+        connection::with_seeded_random(writer)
+    };
+    restrict().map_err(|error| Fault::from_sqlite(&error))
+}
+
 /// Applies the settings of release 0.1.0 to a connection.
-pub(in crate::engine) fn configure(connection: &Connection) -> Result<()> {
+fn configure(connection: &Connection) -> Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
     // Plans must not depend on the values bound, nor on what this node has cached.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     connection.set_limit(Limit::SQLITE_LIMIT_FUNCTION_ARG, FUNCTION_ARGUMENTS_MAX)?;
     connection.set_limit(Limit::SQLITE_LIMIT_VARIABLE_NUMBER, PARAMETERS_MAX)?;
-    connection.pragma_update(None, "recursive_triggers", true)
+    connection.pragma_update(None, "recursive_triggers", true)?;
+    search::install(connection, VALUE_BYTES_MAX.unsigned_abs() as usize, true)
+}
+
+fn authorize(authorizer: &Authorizer, context: &AuthContext<'_>) -> Verdict {
+    match context.action {
+        _ if refuses(context) || authorizer::changes_temporary(context) => {
+            Err(AuthorizerDenial::Added(REFUSAL))
+        }
+        // The connection was not replaced after such a call.
+        AuthAction::Function { function_name } if authorizer::is_writing(function_name) => {
+            Ok(Authorization::Allow)
+        }
+        // Today's rules look at the accessor only to keep triggers from changing shadow tables.
+        _ => {
+            authorizer.authorize(ConnectionMode::Write, &AuthContext { accessor: None, ..*context })
+        }
+    }
 }
 
 /// Whether release 0.1.0 refused an action that is allowed today.
-pub(in crate::engine) fn refuses(context: &AuthContext<'_>) -> bool {
+fn refuses(context: &AuthContext<'_>) -> bool {
     match context.action {
         AuthAction::Pragma { pragma_name, pragma_value } => {
             let is_in = |names: &str| {
@@ -81,7 +131,7 @@ pub(in crate::engine) fn refuses(context: &AuthContext<'_>) -> bool {
 
 /// Makes calls of `total_changes()` fail, because it counts from the node's start and so differs
 /// between nodes.
-pub(in crate::engine) fn refuse_total_changes(connection: &Connection) -> Result<()> {
+fn refuse_total_changes(connection: &Connection) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     connection.create_scalar_function("total_changes", 0, flags, |_| -> Result<i64> {
         Err(Error::UserFunctionError(REFUSAL.into()))
@@ -89,7 +139,7 @@ pub(in crate::engine) fn refuse_total_changes(connection: &Connection) -> Result
 }
 
 /// Classifies a statement of a script as release 0.1.0 did.
-pub(in crate::engine) fn classify(sql: &str) -> ScriptStatement {
+pub(super) fn classify(sql: &str) -> ScriptStatement {
     let words: Vec<_> = scan::words(sql, 2).into_iter().map(str::to_ascii_lowercase).collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["begin", ..] => ScriptStatement::Begin,
@@ -104,5 +154,80 @@ pub(in crate::engine) fn classify(sql: &str) -> ScriptStatement {
             }
         }
         _ => ScriptStatement::Other,
+    }
+}
+
+/// Reads the statements of a script. Shell commands, NULs and carriage returns reach SQLite as they
+/// are.
+pub(super) struct ScriptReader<'r> {
+    source: BufReader<Utf8<&'r mut dyn Read>>,
+    splitter: Splitter,
+    count: u64,
+    /// Bytes charged to the memory budget for the last statement.
+    charged: usize,
+}
+
+impl<'r> ScriptReader<'r> {
+    pub(super) fn new(source: &'r mut dyn Read) -> Self {
+        let source = BufReader::with_capacity(CHUNK_BYTES, Utf8::new(source));
+        Self { source, splitter: Splitter::new(), count: 0, charged: 0 }
+    }
+
+    /// How many statements were read.
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Returns the next statement that is not blank.
+    pub(super) fn read_statement(&mut self) -> io::Result<Option<String>> {
+        memory::refund(std::mem::take(&mut self.charged));
+        loop {
+            let piece = self.read_piece()?;
+            if piece.is_empty() {
+                return Ok(None);
+            }
+            let text = String::from_utf8(piece).map_err(|_| invalid("the script is not UTF-8"))?;
+            self.count += u64::from(!scan::is_blank(&text));
+            if scan::first_word(&text).is_some() {
+                return Ok(Some(text));
+            }
+        }
+    }
+
+    /// Reads up to the end of a statement, or of the script.
+    fn read_piece(&mut self) -> io::Result<Vec<u8>> {
+        let mut text = Vec::new();
+        loop {
+            let rest = self.source.fill_buf()?;
+            if rest.is_empty() {
+                let is_unclosed = text.len() > UNCLOSED_BYTES_MAX && self.splitter.is_in_quotes();
+                return if is_unclosed { Err(invalid(UNCLOSED_QUOTE)) } else { Ok(text) };
+            }
+            let end = self.splitter.find_end(rest);
+            let length = end.map_or(rest.len(), |position| position + 1);
+            memory::charge(length).map_err(|short| invalid(short.message()))?;
+            self.charged += length;
+            text.extend_from_slice(&rest[..length]);
+            self.source.consume(length);
+            if text.len() > STATEMENT_BYTES_MAX {
+                return Err(invalid(TOO_LONG));
+            }
+            if end.is_some() {
+                return Ok(text);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_parameters_is_that_of_the_release() {
+        let connection = Connection::open_in_memory().unwrap();
+        configure(&connection).unwrap();
+        let limit = connection.limit(Limit::SQLITE_LIMIT_VARIABLE_NUMBER).unwrap();
+        assert_eq!(limit, 32_766, "SQL from an old log must fail as it did then");
     }
 }

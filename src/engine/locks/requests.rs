@@ -13,6 +13,7 @@ use std::sync::Arc;
 use rusqlite::{Connection, OptionalExtension as _, Row, params};
 
 use super::records::{LOCK_BYTES_MAX, Lock, LockSet, TooManyLocks, has_moved};
+use super::view::LockView;
 use super::virtual_table::SeenLocks;
 use super::{CREATE, NAME, is_ours_sql, is_stored};
 use crate::common::memory::MemoryJob;
@@ -117,14 +118,15 @@ fn with_locks_moved(
 pub(crate) fn show_in_draft(readers: Arc<Readers>) -> RefreshHook {
     Box::new(move |applier: &mut Applier| {
         let to_fault = |error| Fault::from_sqlite(&error);
-        let connection = &applier.writer.connection;
-        connection.locks.show(connection, readers.cluster_state()).map_err(to_fault)?;
-        if !connection.locks.has_moved() || !connection.is_autocommit() {
+        let Some(locks) = LockView::from_writer(applier.writer()) else { return Ok(false) };
+        let connection = &applier.writer().connection;
+        locks.show(connection, readers.cluster_state()).map_err(to_fault)?;
+        if !locks.has_moved() || !connection.is_autocommit() {
             return Ok(false);
         }
         let has_dropped = applier.as_trusted(drop_stored).map_err(to_fault)?;
         if has_dropped {
-            applier.writer.authorizer.schema_changed.set(true);
+            applier.writer().authorizer.schema_changed.set(true);
             applier.clean_up()?;
         }
         Ok(has_dropped)

@@ -5,16 +5,19 @@
 //! state (see `engine::locks`), SQL sees the stored table of that name, or an empty table if there
 //! is none.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
 use rusqlite::{Connection, Result};
 
-use super::NAME;
 use super::records::has_moved;
 use super::virtual_table::{self, SeenLocks};
+use super::{NAME, has_fences};
 use crate::common::os;
 use crate::common::settings::ClusterState;
+use crate::engine::run::connection::WriteConnection;
+use crate::engine::run::statement_cache::CachingConnection;
 
 /// A second name of the virtual table, because SQLite prefers a stored table of the same name.
 pub(super) const SECOND_NAME: &str = "quorlite_locks_of_cluster";
@@ -25,10 +28,16 @@ pub(in crate::engine) struct LockView {
     /// Whether a state in which the locks have moved has been shown.
     has_moved: Cell<bool>,
     /// Whether the database has an outdated stored table, or `None` if that is not yet checked.
-    pub(super) is_stored: Cell<Option<bool>>,
+    is_stored: Cell<Option<bool>>,
 }
 
 impl LockView {
+    /// The view of a write connection, if it provides the table.
+    pub(in crate::engine) fn from_writer(writer: &WriteConnection) -> Option<&Self> {
+        let provided: &dyn Any = writer.provided.as_deref()?;
+        provided.downcast_ref()
+    }
+
     /// Makes the connection show the locks of `state` until the next call. `None` changes nothing.
     pub(in crate::engine) fn show(
         &self,
@@ -62,6 +71,21 @@ impl LockView {
 
     pub(super) fn has_moved(&self) -> bool {
         self.has_moved.get()
+    }
+
+    /// Whether the database has an outdated stored table. Remembers the result, and discards the
+    /// cached statements if it has changed.
+    pub(super) fn check_outdated(&self, connection: &CachingConnection) -> Result<bool> {
+        let is_outdated = has_fences(connection)?;
+        if self.is_stored.replace(Some(is_outdated)) != Some(is_outdated) {
+            connection.forget_compiled();
+        }
+        Ok(is_outdated)
+    }
+
+    /// The last result of `check_outdated`.
+    pub(super) fn last_check(&self) -> Option<bool> {
+        self.is_stored.get()
     }
 
     pub(in crate::engine) fn seen(&self) -> SeenLocks {

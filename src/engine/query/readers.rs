@@ -25,8 +25,10 @@ use crate::engine::cache::{CacheVersion, WriteBackCache};
 use crate::engine::check::load::immutable_uri;
 use crate::engine::files::checksum::PageId;
 use crate::engine::files::healing::Healer;
+use crate::engine::locks::LockView;
 use crate::engine::run::counters::ChangeCounters;
-use crate::engine::run::execute::{ExecError, reads_only};
+use crate::engine::run::exec_error::ExecError;
+use crate::engine::run::execute::reads_only;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::outcome::Outcome;
 use crate::engine::run::{compile, connection};
@@ -354,11 +356,8 @@ impl Readers {
             pooled.reader = Some(reader);
         }
         pooled.reader_mut().set_foreign_keys(shared.foreign_keys.load(Ordering::Relaxed))?;
-        let connection = &pooled.reader_mut().connection;
-        connection
-            .locks
-            .show(connection, self.cluster_state())
-            .map_err(|error| Fault::from_sqlite(&error))?;
+        let ReadConnection { connection, locks, .. } = pooled.reader();
+        locks.show(connection, self.cluster_state()).map_err(|error| Fault::from_sqlite(&error))?;
         Ok(pooled)
     }
 }
@@ -406,6 +405,7 @@ impl ReadersInner {
                 Ok(ReadConnection {
                     connection,
                     authorizer,
+                    locks: LockView::default(),
                     cancel,
                     counters,
                     generation,

@@ -17,9 +17,12 @@ use rusqlite::config::DbConfig;
 use super::cancellation::QueryCancellation;
 use super::readers::{Gone, PooledReader, QueryOptions, ReadError};
 use crate::common::{memory, os};
+use crate::engine::locks::LockView;
 use crate::engine::run::authorizer::{Authorizer, ConnectionMode};
+use crate::engine::run::connection::VALUE_BYTES_MAX;
 use crate::engine::run::counters::{ChangeCounters, CounterOrigins, UNSET_COUNTERS};
-use crate::engine::run::execute::{ExecError, Executor, ReturnedRows, RowCounts};
+use crate::engine::run::exec_error::ExecError;
+use crate::engine::run::execute::{Executor, ReturnedRows, RowCounts};
 use crate::engine::run::fault::Fault;
 use crate::engine::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::engine::run::query_log::StatementTimer;
@@ -43,6 +46,7 @@ pub(super) struct ReadConnection {
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) cancel: Arc<QueryCancellation>,
     pub(super) counters: Arc<ChangeCounters>,
+    pub(super) locks: LockView,
     /// The pool generation in which it was opened.
     pub(super) generation: u64,
     pub(super) foreign_keys: bool,
@@ -127,6 +131,9 @@ impl ReadConnection {
     /// Returns an executor for this connection, with the default settings for queries.
     pub(super) fn executor<'r>(&'r self, counts: &'r Cell<RowCounts>) -> Executor<'r> {
         Executor {
+            value_bytes_max: || VALUE_BYTES_MAX,
+            provided: Some(&self.locks),
+            dropped_parents: None,
             recorder: None,
             effects: None,
             indirect_tables: None,

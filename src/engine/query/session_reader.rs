@@ -12,7 +12,8 @@ use super::readers::{Gone, PooledReader, ReadError, Readers};
 use super::reading::StreamingSink;
 use crate::engine::locks::SeenLocks;
 use crate::engine::run::denial::AuthorizerDenial;
-use crate::engine::run::execute::{ExecError, Executor};
+use crate::engine::run::exec_error::ExecError;
+use crate::engine::run::execute::Executor;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::outcome::Receiver;
 use crate::engine::run::session_step::ResultBudget;
@@ -49,7 +50,7 @@ impl Readers {
         let counts = Cell::default();
         let run = Executor { keep_compiled: false, ..reader.executor(&counts) };
         let replay = |sql: &String| run.execute(&Statement::plain(sql)).map(drop);
-        let opened = run.set_pragmas(context).and_then(|()| opening.iter().try_for_each(replay));
+        let opened = context.set_pragmas(&run).and_then(|()| opening.iter().try_for_each(replay));
         reader.authorizer.allows_transactions.set(false);
         opened.map_err(|stop| ReadError::Fault(stop.into_fault()))?;
         Ok(session)
@@ -87,9 +88,9 @@ impl SessionReader {
         reader.authorizer.pragma_ignored.take();
         let done = if let Some(receiver) = stream {
             let mut sink = StreamingSink::new(*receiver, &reader.cancel, results.read_bytes_max);
-            run.perform(step, context, results, Some(&mut sink))
+            context.perform(&run, step, results, Some(&mut sink))
         } else {
-            run.perform(step, context, results, None)
+            context.perform(&run, step, results, None)
         };
         reader.authorizer.allows_transactions.set(false);
         let is_write = match &done {
@@ -123,7 +124,7 @@ impl SessionReader {
     }
 
     pub(crate) fn seen_locks(&self) -> SeenLocks {
-        self.pooled.reader().connection.locks.seen()
+        self.pooled.reader().locks.seen()
     }
 
     /// Whether the snapshot must end, because the WAL has grown too large.

@@ -20,9 +20,9 @@ use super::alter_default::TableRow;
 use super::authorizer::Authorizer;
 use super::schema::SchemaSummary;
 use super::{compile, raw};
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::redefinition::Redefinition;
 use crate::engine::sql::scan;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The name of the savepoint, and of the temporary table.
 const STAGING: &str = "quorlite_redefined";

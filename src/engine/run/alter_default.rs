@@ -11,8 +11,8 @@ use rusqlite::{Connection, OptionalExtension as _, Result};
 
 use super::authorizer::Authorizer;
 use super::compile;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::redefinition::Redefinition;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The temporary default that reveals rows that do not store the column. A row that really holds
 /// this value only causes a rebuild.

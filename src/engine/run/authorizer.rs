@@ -23,17 +23,17 @@ use super::statement_cache::CachingConnection;
 use crate::common::os::lock;
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::check;
-use crate::engine::legacy::rules;
 use crate::engine::sql::pragmas::{self, PragmaPolicy};
 
-/// The rules under which a connection runs SQL.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::engine) enum Dialect {
-    /// The rules of plain SQLite.
-    #[default]
-    Plain,
-    /// The [`rules`] of release 0.1.0, for log entries that hold SQL.
-    Legacy,
+/// The answer to an action of a statement.
+pub(in crate::engine) type Verdict = Result<Authorization, AuthorizerDenial>;
+
+/// A table that no statement may read.
+#[derive(Clone, Copy)]
+pub(in crate::engine) struct BlockedTable {
+    pub(in crate::engine) name: &'static str,
+    /// The error of a statement that reads it.
+    pub(in crate::engine) refusal: &'static str,
 }
 
 /// The kind of connection that is authorized.
@@ -47,9 +47,6 @@ pub(in crate::engine) enum ConnectionMode {
 
 /// Functions that load code or expose pointers.
 const FUNCTIONS_REFUSED: &[&str] = &["load_extension", "fts3_tokenizer"];
-
-/// Functions that write, although SQLite reports a query that calls them as read-only.
-const WRITING: &[&str] = &["optimize", "pragma_optimize"];
 
 /// The pragmas that check the database, and their table-valued functions.
 const CHECKS: &[&str] =
@@ -99,7 +96,6 @@ impl SharedFlag {
 pub(in crate::engine) struct Authorizer {
     /// Whether everything is allowed, for the server's own statements.
     pub(in crate::engine) trusted: SharedFlag,
-    dialect: Dialect,
     /// Whether the request has the `transaction` option, so that only the server may end the
     /// transaction.
     pub(in crate::engine) in_request_transaction: SharedFlag,
@@ -115,9 +111,9 @@ pub(in crate::engine) struct Authorizer {
     pub(in crate::engine) analyzed: SharedFlag,
     /// Whether SQLite could not parse a schema object that a statement had just written.
     pub(super) unparsed: SharedFlag,
-    /// Whether `inexact_name` has found no problem in the schema. The result stays valid, because
-    /// SQLite itself writes all later schema rows.
-    has_exact_names: SharedFlag,
+    /// Whether `inexact_name` need not check the schema. A check that has found no problem stays
+    /// valid, because SQLite itself writes all later schema rows.
+    pub(in crate::engine) has_exact_names: SharedFlag,
     event: Mutex<Option<CompileEvent>>,
     /// The tables and views that the statements compiled since `take_targets` can write, in order.
     targets: Mutex<Vec<String>>,
@@ -134,9 +130,9 @@ pub(in crate::engine) struct Authorizer {
     pub(in crate::engine) pragma_affects_writes: SharedFlag,
     /// Whether a query has set a pragma that only a write can set.
     pub(in crate::engine) pragma_ignored: SharedFlag,
-    /// Whether the database has an outdated table `quorlite_locks` (see `engine::locks`), which no
-    /// statement may read.
-    pub(in crate::engine) outdated_locks: SharedFlag,
+    blocked: Mutex<Option<BlockedTable>>,
+    /// Whether `blocked` applies, which spares other statements that mutex.
+    is_blocking: SharedFlag,
     /// Whether a read connection may begin and end transactions.
     pub(in crate::engine) allows_transactions: SharedFlag,
     /// The pragmas to preserve in a session, with the values set since the last `take_pragmas`.
@@ -152,20 +148,32 @@ impl Authorizer {
     pub(super) fn install(
         connection: &mut Connection,
         access: ConnectionMode,
-        dialect: Dialect,
     ) -> Result<Arc<Self>> {
-        let authorizer = Arc::new(Self { dialect, ..Self::default() });
-        let shared = Arc::clone(&authorizer);
-        connection.authorizer(Some(move |context: AuthContext<'_>| {
-            let verdict = shared.authorize(access, &context);
-            verdict.inspect_err(|denial| *lock(&shared.denial) = Some(*denial)).unwrap_or(Deny)
-        }))?;
+        let authorizer = Arc::new(Self::default());
+        authorizer
+            .install_rules(connection, move |this, context| this.authorize(access, context))?;
         Ok(authorizer)
     }
 
-    /// Whether the [`rules`] of release 0.1.0 apply.
-    pub(in crate::engine) fn is_legacy(&self) -> bool {
-        self.dialect == Dialect::Legacy
+    /// Makes `rules` decide about all statements of `connection` but the server's own.
+    pub(in crate::engine) fn install_rules(
+        self: &Arc<Self>,
+        connection: &mut Connection,
+        rules: impl Fn(&Self, &AuthContext<'_>) -> Verdict + Send + 'static,
+    ) -> Result<()> {
+        let shared = Arc::clone(self);
+        connection.authorizer(Some(move |context: AuthContext<'_>| {
+            let verdict = if shared.trusted.get() { Ok(Allow) } else { rules(&shared, &context) };
+            verdict.inspect_err(|denial| *lock(&shared.denial) = Some(*denial)).unwrap_or(Deny)
+        }))
+    }
+
+    /// Refuses the statements that read this table, until the next call.
+    pub(in crate::engine) fn block(&self, table: Option<BlockedTable>) {
+        self.is_blocking.set(table.is_some());
+        if table.is_some() {
+            *lock(&self.blocked) = table;
+        }
     }
 
     /// Runs the server's own statements.
@@ -232,7 +240,7 @@ impl Authorizer {
     /// Returns an error message if the schema has a row whose stored name is inexact, so that DROP
     /// or ALTER would miss it.
     pub(super) fn inexact_name(&self, connection: &Connection) -> Option<String> {
-        if self.is_legacy() || self.has_exact_names.get() {
+        if self.has_exact_names.get() {
             return None;
         }
         let checked = self.as_trusted(|| check::schema::check(connection));
@@ -299,27 +307,13 @@ impl Authorizer {
         self.session_state.set(true);
     }
 
-    /// Allows a temporary object if the connection may have one, and flags the connection for
-    /// replacement.
-    fn allow_temporary(&self, access: ConnectionMode) -> Result<(), AuthorizerDenial> {
-        if access == ConnectionMode::Read {
-            return Err(AuthorizerDenial::WriteInQuery);
-        }
-        if self.is_legacy() {
-            return Err(AuthorizerDenial::NotUpgraded);
-        }
-        self.session_state.set(true);
-        Ok(())
-    }
-
-    fn authorize(
+    /// The default rules.
+    pub(in crate::engine) fn authorize(
         &self,
         access: ConnectionMode,
         context: &AuthContext<'_>,
-    ) -> Result<Authorization, AuthorizerDenial> {
+    ) -> Verdict {
         match context.action {
-            _ if self.trusted.get() => Ok(Allow),
-            _ if self.is_legacy() && rules::refuses(context) => Err(AuthorizerDenial::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
                 let permit = self.authorize_pragma(access, context, pragma_name, pragma_value)?;
                 if permit == Allow
@@ -377,7 +371,7 @@ impl Authorizer {
         } else if lock(&self.schema).has_shadow(changed) {
             // A trigger can be compiled while a statement runs, which is too late to handle an
             // event.
-            if context.accessor.is_some() && !self.is_legacy() {
+            if context.accessor.is_some() {
                 return Err(AuthorizerDenial::ShadowInTrigger);
             }
             *lock(&self.event) = Some(CompileEvent::Shadow(changed.to_owned()));
@@ -391,36 +385,29 @@ impl Authorizer {
         context: &AuthContext<'_>,
     ) -> Result<(), AuthorizerDenial> {
         use AuthAction as A;
-        // `CREATE TABLE temp.x` appears only as an insert into the temporary schema. Updates do not
-        // count, because every ALTER TABLE updates that schema.
-        let adds = matches!(context.action, A::Insert { .. } | A::Delete { .. });
-        if adds && context.database_name == Some("temp") {
-            return self.allow_temporary(access);
+        if changes_temporary(context) {
+            if access == ConnectionMode::Read {
+                return Err(AuthorizerDenial::WriteInQuery);
+            }
+            self.session_state.set(true);
+            return Ok(());
         }
         match context.action {
             A::Attach { filename: "" } if self.running.get() => Ok(()),
             A::Attach { .. } | A::Detach { .. } => Err(AuthorizerDenial::Attach),
-            A::CreateTempIndex { .. }
-            | A::CreateTempTable { .. }
-            | A::CreateTempTrigger { .. }
-            | A::CreateTempView { .. }
-            | A::DropTempIndex { .. }
-            | A::DropTempTable { .. }
-            | A::DropTempTrigger { .. }
-            | A::DropTempView { .. } => self.allow_temporary(access),
             A::Function { function_name } if is_in(FUNCTIONS_REFUSED, function_name) => {
                 Err(AuthorizerDenial::Function)
             }
             A::Function { function_name: name }
             | A::Read { table_name: name @ "pragma_optimize", .. }
-                if access == ConnectionMode::Read && is_in(WRITING, name) =>
+                if access == ConnectionMode::Read && is_writing(name) =>
             {
                 Err(AuthorizerDenial::WriteInQuery)
             }
             // After a merge, FTS3 looks for the table `_stat` of FTS4, and fails until the
             // connection writes a row of the index or is replaced.
-            A::Function { function_name } if is_in(WRITING, function_name) => {
-                self.session_state.set_if(!self.is_legacy());
+            A::Function { function_name } if is_writing(function_name) => {
+                self.session_state.set(true);
                 Ok(())
             }
             A::Transaction { .. } | A::Savepoint { .. } if self.allows_transactions.get() => Ok(()),
@@ -443,10 +430,11 @@ impl Authorizer {
                 Err(AuthorizerDenial::DropKeys)
             }
             A::Read { table_name, .. }
-                if self.outdated_locks.get()
-                    && table_name.eq_ignore_ascii_case("quorlite_locks") =>
+                if self.is_blocking.get()
+                    && let Some(BlockedTable { name, refusal }) = *lock(&self.blocked)
+                    && table_name.eq_ignore_ascii_case(name) =>
             {
-                Err(AuthorizerDenial::OutdatedLocks)
+                Err(AuthorizerDenial::Added(refusal))
             }
             A::CreateVtable { module_name, .. } if exposes_pages(module_name) => {
                 Err(AuthorizerDenial::Internal)
@@ -463,7 +451,7 @@ impl Authorizer {
         context: &AuthContext<'_>,
         name: &str,
         value: Option<&str>,
-    ) -> Result<Authorization, AuthorizerDenial> {
+    ) -> Verdict {
         // SQLite ignores a pragma that it does not know.
         let Some((name, policy)) = pragmas::find(name) else { return Ok(Ignore) };
         self.deferred.set_if(name == "defer_foreign_keys");
@@ -517,6 +505,30 @@ impl Authorizer {
             }
         }
     }
+}
+
+/// Whether the action creates, changes or drops a temporary object.
+pub(in crate::engine) fn changes_temporary(context: &AuthContext<'_>) -> bool {
+    use AuthAction as A;
+    match context.action {
+        // `CREATE TABLE temp.x` appears only as an insert into the temporary schema. Updates do not
+        // count, because every ALTER TABLE updates that schema.
+        A::Insert { .. } | A::Delete { .. } => context.database_name == Some("temp"),
+        A::CreateTempIndex { .. }
+        | A::CreateTempTable { .. }
+        | A::CreateTempTrigger { .. }
+        | A::CreateTempView { .. }
+        | A::DropTempIndex { .. }
+        | A::DropTempTable { .. }
+        | A::DropTempTrigger { .. }
+        | A::DropTempView { .. } => true,
+        _ => false,
+    }
+}
+
+/// Whether the function writes, although SQLite reports a query that calls it as read-only.
+pub(in crate::engine) fn is_writing(function: &str) -> bool {
+    is_in(&["optimize", "pragma_optimize"], function)
 }
 
 /// Whether this virtual table module exposes raw pages, with which SQL could corrupt the file.

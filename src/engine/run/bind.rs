@@ -101,7 +101,7 @@ impl<'a> Bindings<'a> {
     }
 
     /// Frees SQLite's copies of large values in a statement that stays cached.
-    pub(super) fn release(&self, compiled: &mut Statement<'_>) {
+    pub(in crate::engine) fn release(&self, compiled: &mut Statement<'_>) {
         let (names, values) = self.parameters.parts();
         let all = names.iter().map(|(_, value)| value).chain(values);
         if all.map(Value::payload_bytes).sum::<usize>() > KEPT_BYTES_MAX {
@@ -163,7 +163,7 @@ fn too_few(wanted: usize, given: usize) -> String {
     format!("not enough args to execute query: want {wanted} got {given}")
 }
 
-pub(super) fn check_names(parameters: &Parameters) -> Result<(), BindError> {
+pub(in crate::engine) fn check_names(parameters: &Parameters) -> Result<(), BindError> {
     for (name, _) in parameters.parts().0 {
         if name.chars().next().is_some_and(|first| !first.is_alphabetic()) {
             return Err(BindError::Mismatch(format!("name {name:?} does not begin with a letter")));

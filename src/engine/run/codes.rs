@@ -198,7 +198,7 @@ mod tests {
         let (settings, interrupter) = (WriterSettings::default(), Interrupter::default());
         let path = dir.path().join("db");
         let applier = Applier::open(&path, settings, interrupter).unwrap();
-        let failed = applier.writer.connection.execute_batch(sql).expect_err(sql);
+        let failed = applier.writer().connection.execute_batch(sql).expect_err(sql);
         let code = match &failed {
             Error::SqlInputError { error, .. } | Error::SqliteFailure(error, _) => {
                 error.extended_code.get()

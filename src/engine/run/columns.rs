@@ -2,33 +2,34 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::execute::Executor;
 use super::outcome::Columns;
 
-impl Executor<'_> {
-    /// Returns column names and types. Call after the first step, which detects schema changes.
-    pub(super) fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
-        let list = || Vec::with_capacity(compiled.column_count());
-        let mut columns = Columns { names: list(), declared: list(), untyped: Vec::new() };
-        each_column(compiled, |name, declared| {
-            let at = columns.names.len();
-            if declared.is_empty() && matches!(compiled.column_metadata(at), Ok(Some(_))) {
-                columns.untyped.push(at);
-            }
-            columns.names.push(name.to_owned());
-            let declared =
-                if self.is_exact { declared.to_owned() } else { declared.to_lowercase() };
-            columns.declared.push(declared);
-        });
-        if self.qualify_columns {
-            for (name, column) in columns.names.iter_mut().zip(compiled.columns_with_metadata()) {
-                if let Some(table) = column.table_name() {
-                    *name = format!("{table}.{name}");
-                }
+/// Returns column names and types. Call after the first step, which detects schema changes.
+/// `keeps_case` applies to the types, and `is_qualified` names columns `table.column`.
+pub(super) fn read(
+    compiled: &rusqlite::Statement<'_>,
+    keeps_case: bool,
+    is_qualified: bool,
+) -> Columns {
+    let list = || Vec::with_capacity(compiled.column_count());
+    let mut columns = Columns { names: list(), declared: list(), untyped: Vec::new() };
+    each_column(compiled, |name, declared| {
+        let at = columns.names.len();
+        if declared.is_empty() && matches!(compiled.column_metadata(at), Ok(Some(_))) {
+            columns.untyped.push(at);
+        }
+        columns.names.push(name.to_owned());
+        let declared = if keeps_case { declared.to_owned() } else { declared.to_lowercase() };
+        columns.declared.push(declared);
+    });
+    if is_qualified {
+        for (name, column) in columns.names.iter_mut().zip(compiled.columns_with_metadata()) {
+            if let Some(table) = column.table_name() {
+                *name = format!("{table}.{name}");
             }
         }
-        columns
     }
+    columns
 }
 
 /// Calls `visit` with the name and the declared type of each column. An uploaded database may

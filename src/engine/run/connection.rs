@@ -22,17 +22,18 @@ use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags, Result, version_number};
 
-use super::authorizer::{Authorizer, ConnectionMode, Dialect};
+use super::authorizer::{Authorizer, ConnectionMode};
 use super::counters::ChangeCounters;
+use super::dropped_parents::DroppedParents;
 use super::fault::{Fault, FaultKind};
 use super::instruction_limit::{InstructionMeter, Interrupter};
+use super::provided_table::ProvidedTable;
 use super::random::{self, SeededRandom};
 use super::statement_cache::CachingConnection;
 use super::vfs::WriterVfs;
 use super::{extensions, raw, search};
 use crate::common::memory;
 use crate::engine::cache::{self, WriteBackCache};
-use crate::engine::legacy::rules;
 use crate::engine::sql::splitter::DUMPED_BYTES_MAX;
 use crate::engine::write::draft;
 
@@ -149,6 +150,9 @@ pub(in crate::engine) struct WriteConnection {
     pub(in crate::engine) counters: Arc<ChangeCounters>,
     pub(in crate::engine) authorizer: Arc<Authorizer>,
     pub(in crate::engine) meter: Arc<InstructionMeter>,
+    /// Set only on the connection that runs new writes.
+    pub(in crate::engine) dropped_parents: Option<DroppedParents>,
+    pub(in crate::engine) provided: Option<Box<dyn ProvidedTable>>,
 }
 
 impl WriteConnection {
@@ -283,12 +287,13 @@ fn open_file(
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs(path, flags, vfs.name())?;
         connection.execute_batch(&format!("PRAGMA page_size={PAGE_BYTES}"))?;
-        prepare(&connection, Dialect::Plain)?;
+        prepare(&connection)?;
+        add_features(&connection)?;
         Ok(connection)
     };
     let connection = open().map_err(|error| Fault::from_sqlite(&error))?;
     set_journal(&connection)?;
-    let writer = configure(vfs, connection, settings, interrupter, Dialect::Plain);
+    let writer = configure(vfs, connection, settings, interrupter);
     writer.and_then(with_seeded_random).map_err(|error| Fault::from_sqlite(&error))
 }
 
@@ -300,8 +305,9 @@ pub(in crate::engine) fn open_in_memory(
     let vfs = WriterVfs::new();
     let open = || {
         let connection = Connection::open_in_memory_with_flags_and_vfs(TO_WRITE, vfs.name())?;
-        prepare(&connection, Dialect::Plain)?;
-        configure(vfs, connection, settings, interrupter, Dialect::Plain)
+        prepare(&connection)?;
+        add_features(&connection)?;
+        configure(vfs, connection, settings, interrupter)
     };
     open().map_err(|error| Fault::from_sqlite(&error))
 }
@@ -311,19 +317,28 @@ pub(in crate::engine) fn open_draft(
     files: draft::PagedFiles,
     settings: WriterSettings,
     interrupter: Interrupter,
-    dialect: Dialect,
+) -> Result<WriteConnection, Fault> {
+    open_draft_with(files, settings, interrupter, |connection| {
+        add_features(connection)?;
+        connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, written_bytes_max()).map(drop)
+    })
+}
+
+/// Like [`open_draft`], but `set_up` chooses the connection's functions, extensions and limits.
+pub(in crate::engine) fn open_draft_with(
+    files: draft::PagedFiles,
+    settings: WriterSettings,
+    interrupter: Interrupter,
+    set_up: fn(&Connection) -> Result<()>,
 ) -> Result<WriteConnection, Fault> {
     let vfs = WriterVfs::serving(Some(files));
     let open = || {
         let connection = Connection::open_with_flags_and_vfs("draft", TO_WRITE, vfs.name())?;
-        prepare(&connection, dialect)?;
-        if dialect == Dialect::Plain {
-            connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, written_bytes_max())?;
-        }
+        prepare(&connection)?;
+        set_up(&connection)?;
         // No other connection changes the draft, so cached pages stay valid.
         connection.execute_batch("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=TRUNCATE")?;
-        let writer = configure(vfs, connection, settings, interrupter, dialect)?;
-        if dialect == Dialect::Legacy { with_seeded_random(writer) } else { Ok(writer) }
+        configure(vfs, connection, settings, interrupter)
     };
     open().map_err(|error| Fault::from_sqlite(&error))
 }
@@ -366,7 +381,6 @@ fn configure(
     mut connection: Connection,
     settings: WriterSettings,
     interrupter: Interrupter,
-    dialect: Dialect,
 ) -> Result<WriteConnection> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, settings.foreign_keys)?;
     connection.execute_batch(&format!(
@@ -374,17 +388,24 @@ fn configure(
         cache_kib(WRITER_CACHE_KIB)
     ))?;
     let counters = ChangeCounters::install(&connection)?;
-    if dialect == Dialect::Legacy {
-        rules::refuse_total_changes(&connection)?;
-    }
     let meter = InstructionMeter::install(&mut connection, interrupter)?;
-    let authorizer = Authorizer::install(&mut connection, ConnectionMode::Write, dialect)?;
+    let authorizer = Authorizer::install(&mut connection, ConnectionMode::Write)?;
     let connection = CachingConnection::new(connection, WRITER_STATEMENTS);
     authorizer.refresh_schema(&connection)?;
-    Ok(WriteConnection { connection, vfs, generator: Arc::default(), counters, authorizer, meter })
+    Ok(WriteConnection {
+        connection,
+        vfs,
+        generator: Arc::default(),
+        counters,
+        authorizer,
+        meter,
+        dropped_parents: None,
+        provided: None,
+    })
 }
 
-fn with_seeded_random(writer: WriteConnection) -> Result<WriteConnection> {
+/// Makes `random()` and `randomblob()` depend only on the seed of the request.
+pub(in crate::engine) fn with_seeded_random(writer: WriteConnection) -> Result<WriteConnection> {
     random::install(&writer.connection, &writer.generator, i64::from(VALUE_BYTES_MAX))?;
     Ok(writer)
 }
@@ -400,7 +421,8 @@ pub(in crate::engine) fn open_reader(
         Some(cache) => cache::open_with_data_version(cache, path, flags, &data_version)?,
         None => Connection::open_with_flags(path, flags)?,
     };
-    prepare(&connection, Dialect::Plain)?;
+    prepare(&connection)?;
+    add_features(&connection)?;
     // A node's pages are verified by checksum, so skip SQLite's check of all cells at each use of a
     // page.
     connection.pragma_update(None, "cell_size_check", cache.is_none())?;
@@ -409,7 +431,7 @@ pub(in crate::engine) fn open_reader(
         cache_kib(READER_CACHE_KIB)
     ))?;
     connection.set_limit(Limit::SQLITE_LIMIT_TRIGGER_DEPTH, READER_TRIGGER_DEPTH)?;
-    let authorizer = Authorizer::install(&mut connection, ConnectionMode::Read, Dialect::Plain)?;
+    let authorizer = Authorizer::install(&mut connection, ConnectionMode::Read)?;
     let mut connection = CachingConnection::new(connection, READER_STATEMENTS);
     if cache.is_some() {
         connection.show_data_version(data_version)?;
@@ -429,7 +451,7 @@ pub(in crate::engine) fn pragmas(connection: &Connection) -> Result<Pragmas> {
 }
 
 /// Applies the settings common to readers and writers.
-fn prepare(connection: &Connection, dialect: Dialect) -> Result<()> {
+fn prepare(connection: &Connection) -> Result<()> {
     connection.busy_timeout(BUSY_TIMEOUT)?;
     raw::forbid_extensions(connection);
     // Only the writer's explicit checkpoints may change the main file.
@@ -437,12 +459,12 @@ fn prepare(connection: &Connection, dialect: Dialect) -> Result<()> {
     for &(limit, value) in LIMITS {
         connection.set_limit(limit, value)?;
     }
-    connection.execute_batch("PRAGMA cell_size_check=ON")?;
+    connection.execute_batch("PRAGMA cell_size_check=ON")
+}
+
+/// Applies the operator's settings, and adds Quorlite's functions and the extensions.
+fn add_features(connection: &Connection) -> Result<()> {
     let bytes_max = VALUE_BYTES_MAX.unsigned_abs() as usize;
-    if dialect == Dialect::Legacy {
-        rules::configure(connection)?;
-        return search::install(connection, bytes_max, true);
-    }
     connection.pragma_update(None, "recursive_triggers", has_recursive_triggers())?;
     let encoding: String = connection.pragma_query_value(None, "encoding", |row| row.get(0))?;
     // The replacement functions read a blob as UTF-8, whereas SQLite uses the database's encoding.
@@ -462,8 +484,6 @@ mod tests {
         let connection = Connection::open_in_memory().unwrap();
         let limit = || connection.limit(Limit::SQLITE_LIMIT_VARIABLE_NUMBER).unwrap();
         assert_eq!(usize::try_from(limit()), Ok(PARAMETERS_MAX));
-        rules::configure(&connection).unwrap();
-        assert_eq!(limit(), 32_766, "SQL from an old log must fail as it did then");
     }
 
     #[test]

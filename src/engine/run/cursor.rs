@@ -11,10 +11,11 @@
 
 use rusqlite::{Error, ffi};
 
-use super::execute::{ExecError, Executor, ReturnedRows, RowCounts};
+use super::exec_error::ExecError;
+use super::execute::{Executor, ReturnedRows, RowCounts};
 use super::outcome::StatementResult;
 use super::rows::{FetchedRow, RowSink, SinkError, too_large};
-use super::{data_version, fault, raw};
+use super::{columns, data_version, fault, raw};
 use crate::engine::sql::class::StatementClass;
 
 impl Executor<'_> {
@@ -56,7 +57,6 @@ impl Executor<'_> {
         let reads = compiled.readonly();
         let counts = !reads && class.changes_rows();
         let wanted = compiled.column_count() > 0 && (self.rows == ReturnedRows::All || counts);
-        let row_id_before = self.connection.last_insert_rowid();
         let (mut is_begun, mut sink_error) = (false, None);
         let watch = self.counters.watch(self.connection);
         let version = self.connection.data_version.as_ref();
@@ -83,7 +83,7 @@ impl Executor<'_> {
             }
             if !is_begun {
                 is_begun = true;
-                sink.columns(self.columns(row.as_ref()));
+                sink.columns(columns::read(row.as_ref(), self.is_exact, self.qualify_columns));
             }
             sink_error = match version {
                 Some(replaced) => FetchedRow::pass_integer(row, replaced.read(), sink).err(),
@@ -100,11 +100,6 @@ impl Executor<'_> {
         }
         drop(cursor);
         drop(watch);
-        if !counts && !reads && self.authorizer.is_legacy() {
-            // In entries of log format 1, the internal inserts of VACUUM and ANALYZE must not
-            // change `last_insert_rowid()`.
-            raw::set_last_insert_rowid(self.connection, row_id_before);
-        }
         if let Some(reason) = sink_error {
             if has_savepoint {
                 self.control("ROLLBACK TO quorlite_returning")?;
@@ -117,7 +112,7 @@ impl Executor<'_> {
         }
         if wanted {
             if !is_begun {
-                sink.columns(self.columns(compiled));
+                sink.columns(columns::read(compiled, self.is_exact, self.qualify_columns));
             }
             return Ok(StatementResult::Rows(()));
         }

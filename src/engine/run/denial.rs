@@ -2,7 +2,6 @@
 //! client receives.
 
 use crate::common::util::sql_cause::WRITE_IN_QUERY;
-use crate::engine::legacy::rules;
 
 /// Why a statement is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,8 +23,6 @@ pub(in crate::engine) enum AuthorizerDenial {
     TransactionControl,
     #[error("{}", WRITE_IN_QUERY)]
     WriteInQuery,
-    #[error("{}", rules::REFUSAL)]
-    NotUpgraded,
     #[error("not authorized: a trigger may not modify a shadow table of a virtual table")]
     ShadowInTrigger,
     #[error(
@@ -38,11 +35,9 @@ pub(in crate::engine) enum AuthorizerDenial {
          would run twice; to forget them all the same, DELETE its rows"
     )]
     DropKeys,
-    #[error(
-        "a backup has brought back an outdated table quorlite_locks, whose fences do not count: \
-         run DROP TABLE IF EXISTS quorlite_locks, and the name shows the cluster's locks again"
-    )]
-    OutdatedLocks,
+    /// A refusal by a rule that whoever opened the connection has added.
+    #[error("{0}")]
+    Added(&'static str),
     #[error("not authorized")]
     Unknown,
 }

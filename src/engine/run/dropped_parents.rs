@@ -8,12 +8,16 @@
 //!
 //! Only new writes are checked. SQL from the log must keep its result when it is replayed.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
 use rusqlite::{Connection, Error, OptionalExtension as _, Result, ffi};
 
-use super::execute::Executor;
-use crate::engine::export::dump::literal::quote_name;
+use super::authorizer::Authorizer;
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::lexer::{Token, non_blank};
+use crate::engine::sql::nesting::TransactionNesting;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// Each foreign key from another table to `?1`, with the condition for a row that uses it.
 const REFERENCES: &str = "SELECT child.name,
@@ -23,78 +27,98 @@ const REFERENCES: &str = "SELECT child.name,
         AND link.\"table\" = ?1 COLLATE NOCASE
     GROUP BY child.name, link.id";
 
-impl Executor<'_> {
+/// The tables that one connection's open transaction has dropped without a check of foreign keys.
+#[derive(Default)]
+pub(in crate::engine) struct DroppedParents {
+    /// Whether foreign keys are off for the next statement although nobody has turned them off.
+    are_keys_suspended: Cell<bool>,
+    tables: RefCell<BTreeSet<String>>,
+    /// The client's own transaction. It is not open inside a transaction of the server.
+    nesting: RefCell<TransactionNesting>,
+}
+
+impl DroppedParents {
     /// States whether the next statement runs without the foreign keys that are on by default.
     pub(in crate::engine) fn note_suspended_keys(&self, are_suspended: bool) {
-        if let Some(dropped) = &self.connection.dropped_parents {
-            dropped.borrow_mut().are_keys_suspended = are_suspended;
-        }
+        self.are_keys_suspended.set(are_suspended);
     }
 
     /// Call this when the server begins a transaction of its own.
-    pub(in crate::engine) fn forget_dropped_parents(&self) {
-        if let Some(dropped) = &self.connection.dropped_parents {
-            let dropped = &mut *dropped.borrow_mut();
-            (dropped.tables, dropped.nesting) = Default::default();
-        }
+    pub(in crate::engine) fn forget(&self) {
+        self.tables.take();
+        self.nesting.take();
     }
 
     /// Call this before each statement. Fails if the statement would commit rows without their
     /// parent table.
-    pub(super) fn protect_parents(&self, sql: &str, class: StatementClass) -> Result<()> {
-        let Some(dropped) = &self.connection.dropped_parents else { return Ok(()) };
+    pub(super) fn check_statement(
+        &self,
+        connection: &Connection,
+        authorizer: &Authorizer,
+        (sql, class): (&str, StatementClass),
+        restart_limit: &dyn Fn(),
+    ) -> Result<()> {
         if class != StatementClass::Drop && !class.is_control() {
             return Ok(());
         }
-        let is_autocommit = self.connection.is_autocommit();
+        let is_autocommit = connection.is_autocommit();
         if is_autocommit {
-            self.forget_dropped_parents();
+            self.forget();
         }
         if class == StatementClass::Drop {
-            let are_suspended = std::mem::take(&mut dropped.borrow_mut().are_keys_suspended);
-            if are_suspended && let Some(table) = self.stored_table_dropped_by(sql)? {
+            if self.are_keys_suspended.take()
+                && let Some(table) = stored_table_dropped_by(connection, authorizer, sql)?
+            {
                 if is_autocommit {
-                    return self.authorizer.as_trusted(|| check_unused(self.connection, &table));
+                    return authorizer.as_trusted(|| check_unused(connection, &table));
                 }
-                dropped.borrow_mut().tables.insert(table);
+                self.tables.borrow_mut().insert(table);
             }
-        } else if is_autocommit || dropped.borrow().nesting.is_open() {
-            let mut nesting = dropped.borrow().nesting.clone();
+        } else if is_autocommit || self.nesting.borrow().is_open() {
+            let mut nesting = self.nesting.borrow().clone();
             nesting.follow(class, sql);
             if nesting.is_open() {
-                dropped.borrow_mut().nesting = nesting;
+                self.nesting.replace(nesting);
             } else if class.commits() {
-                return self.check_dropped_parents();
+                return self.check_commit(connection, authorizer, restart_limit);
             }
         }
         Ok(())
     }
 
     /// Fails if rows refer to a table that the open transaction has dropped and not created again.
-    pub(in crate::engine) fn check_dropped_parents(&self) -> Result<()> {
-        let Some(dropped) = &self.connection.dropped_parents else { return Ok(()) };
-        for table in &dropped.borrow().tables {
-            (self.before_each)();
-            self.authorizer.as_trusted(|| match stored_name(self.connection, "main", table)? {
+    pub(in crate::engine) fn check_commit(
+        &self,
+        connection: &Connection,
+        authorizer: &Authorizer,
+        restart_limit: &dyn Fn(),
+    ) -> Result<()> {
+        for table in &*self.tables.borrow() {
+            restart_limit();
+            authorizer.as_trusted(|| match stored_name(connection, "main", table)? {
                 Some(_) => Ok(()),
-                None => check_unused(self.connection, table),
+                None => check_unused(connection, table),
             })?;
         }
         Ok(())
     }
+}
 
-    /// Returns the table of the database `main` that a DROP statement removes, if any.
-    fn stored_table_dropped_by(&self, sql: &str) -> Result<Option<String>> {
-        let Some((schema, name)) = parse_drop_table(sql) else { return Ok(None) };
-        let find = |schema| stored_name(self.connection, schema, &name);
-        self.authorizer.as_trusted(|| {
-            let is_temporary = match schema {
-                Some(schema) => !schema.eq_ignore_ascii_case("main"),
-                None => self.authorizer.session_state.get() && find("temp")?.is_some(),
-            };
-            if is_temporary { Ok(None) } else { find("main") }
-        })
-    }
+/// Returns the table of the database `main` that a DROP statement removes, if any.
+fn stored_table_dropped_by(
+    connection: &Connection,
+    authorizer: &Authorizer,
+    sql: &str,
+) -> Result<Option<String>> {
+    let Some((schema, name)) = parse_drop_table(sql) else { return Ok(None) };
+    let find = |schema| stored_name(connection, schema, &name);
+    authorizer.as_trusted(|| {
+        let is_temporary = match schema {
+            Some(schema) => !schema.eq_ignore_ascii_case("main"),
+            None => authorizer.session_state.get() && find("temp")?.is_some(),
+        };
+        if is_temporary { Ok(None) } else { find("main") }
+    })
 }
 
 /// Returns the schema and the table of a valid DROP statement, or `None` if it drops no table.

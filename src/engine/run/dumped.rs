@@ -8,13 +8,13 @@
 
 use rusqlite::{Connection, Result};
 
-use super::execute::Executor;
+use super::authorizer::Authorizer;
 use super::schema::SchemaSummary;
-use crate::engine::export::dump::VirtualModule;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::keys;
 use crate::engine::sql::lexer::non_blank;
 use crate::engine::sql::scan;
+use crate::engine::sql::schema_sql::quote_name;
+use crate::engine::sql::virtual_module::VirtualModule;
 
 /// The tables that SQLite creates when it needs them.
 const INTERNAL_TABLES: [&str; 4] = [
@@ -24,32 +24,29 @@ const INTERNAL_TABLES: [&str; 4] = [
     "CREATE TABLE sqlite_stat4(tbl,idx,neq,nlt,ndlt,sample)",
 ];
 
-impl Executor<'_> {
-    /// Prepares the database for a statement of a write. Returns false if the statement must be
-    /// skipped, because there is nothing for it to do.
-    pub(super) fn accept_dumped(&self, sql: &str) -> Result<bool> {
-        let Some(sql) = sql[scan::first_word(sql).unwrap_or(0)..].strip_suffix(';') else {
-            return Ok(true);
-        };
-        let connection: &Connection = self.connection;
-        if sql == "DELETE FROM sqlite_sequence" {
-            connection.table_exists(None, "sqlite_sequence")
-        } else if sql.starts_with("CREATE VIRTUAL TABLE ") {
-            if let Some(drops) = early_shadow_drops(connection, sql)? {
-                self.authorizer.as_trusted(|| connection.execute_batch(&drops))?;
-            }
-            Ok(true)
-        } else if INTERNAL_TABLES.contains(&sql) {
-            Ok(false)
-        } else if sql.starts_with("CREATE TABLE sqlite_") {
-            Ok(sql != keys::definition(keys::HIDDEN))
-        } else if let Some((name, columns)) = name_and_rest(sql)
-            && connection.table_exists(Some("main"), &name)?
-        {
-            Ok(!self.authorizer.as_trusted(|| is_shadow(connection, &name, columns))?)
-        } else {
-            Ok(true)
+/// Prepares the database for a statement of a write. Returns false if the statement must be
+/// skipped, because there is nothing for it to do.
+pub(super) fn accept(connection: &Connection, authorizer: &Authorizer, sql: &str) -> Result<bool> {
+    let Some(sql) = sql[scan::first_word(sql).unwrap_or(0)..].strip_suffix(';') else {
+        return Ok(true);
+    };
+    if sql == "DELETE FROM sqlite_sequence" {
+        connection.table_exists(None, "sqlite_sequence")
+    } else if sql.starts_with("CREATE VIRTUAL TABLE ") {
+        if let Some(drops) = early_shadow_drops(connection, sql)? {
+            authorizer.as_trusted(|| connection.execute_batch(&drops))?;
         }
+        Ok(true)
+    } else if INTERNAL_TABLES.contains(&sql) {
+        Ok(false)
+    } else if sql.starts_with("CREATE TABLE sqlite_") {
+        Ok(sql != keys::definition(keys::HIDDEN))
+    } else if let Some((name, columns)) = name_and_rest(sql)
+        && connection.table_exists(Some("main"), &name)?
+    {
+        Ok(!authorizer.as_trusted(|| is_shadow(connection, &name, columns))?)
+    } else {
+        Ok(true)
     }
 }
 

@@ -2,9 +2,9 @@
 //! failed or without effect.
 //!
 //! The result has two uses. It becomes the request's record in the log entry (`command::record`),
-//! which `history` and `revert` read. And `write::redact` uses it to omit from that entry the
-//! values of statements that had no lasting effect. Transactions and savepoints are tracked,
-//! because a later rollback changes the outcome of earlier statements.
+//! and `write::redact` uses it to omit from that entry the values of statements that had no lasting
+//! effect. Transactions and savepoints are tracked, because a later rollback changes the outcome of
+//! earlier statements.
 //!
 //! A *text* is one SQL string of a request, and may hold several statements. Every write passes
 //! through here, so the path for a statement that changes rows neither allocates nor reads the SQL.

@@ -1,9 +1,14 @@
 //! Runs one SQL text, which may hold several statements: compiles them, binds parameters, steps
 //! them and collects rows.
 //!
-//! Reads and writes share this code and differ only in the fields of [`Executor`]. Errors are
-//! divided into statement errors, which become results, and local faults, which never do (see
-//! `ExecError`).
+//! Reads and writes share this code and differ only in the fields of [`Executor`]. Start reading at
+//! `execute_into`.
+//!
+//! The first statement that fails ends its text, and the earlier statements keep their effect.
+//! SQLite undoes the failed statement itself, unless a clause such as `OR FAIL` keeps its first
+//! rows, or `OR ROLLBACK` undoes the whole transaction. The caller decides about the rest of the
+//! request from the [`ExecError`]: `Failed` becomes the text's result, whereas a `Fault` of this
+//! node never does.
 //!
 //! This module produces rqlite-compatible results, and must not depend on requests, batches or the
 //! log.
@@ -18,24 +23,28 @@ use super::bind::{BindError, Bindings, check_names};
 use super::connection::without_foreign_keys;
 use super::counters::ChangeCounters;
 use super::denial::AuthorizerDenial;
+use super::dropped_parents::DroppedParents;
 use super::effects::{FinishedStatement, RequestEffects};
+use super::exec_error::ExecError;
 use super::fail_clause::FailedWrite;
-use super::fault::{self, Fault, FaultKind};
+use super::fault::Fault;
 use super::indirect_tables::IndirectTables;
 use super::outcome::StatementResult;
+use super::provided_table::{Admission, ProvidedTable};
 use super::query_log::HeldLines;
 use super::rows::{RowBuffer, RowSink};
 use super::statement_cache::CachingConnection;
 use super::uncommitted::UncommittedWrites;
-use super::{alter_column, compile, schema};
+use super::{alter_column, compile, dumped, layout, untyped};
 use crate::common::memory::{self, MemoryShortage};
+use crate::common::util::sql_cause::SqlCause;
 use crate::engine::capture::ChangeRecorder;
-use crate::engine::running;
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::foreign_keys::ForeignKeysTracker;
 use crate::engine::sql::redefinition::Redefinition;
 use crate::engine::sql::scan;
 use crate::engine::sql::splitter::Splitter;
+use crate::engine::{keys, running};
 use crate::replication::command::Statement;
 use crate::replication::command::record::StatementOutcome;
 
@@ -48,40 +57,8 @@ pub(in crate::engine) enum ReturnedRows {
     Returning,
 }
 
-/// The reason why a statement has no result.
-#[derive(Debug)]
-pub(in crate::engine) enum ExecError {
-    /// The statement failed with this message, as it would on every node.
-    Failed(String),
-    /// The progress handler interrupted the statement.
-    Interrupted,
-    /// The enclosing transaction was rolled back, for example by `OR ROLLBACK`. Holds the error
-    /// message, if any.
-    TransactionLost(Option<String>),
-    /// A failure local to this node.
-    Fault(Fault),
-}
-
-impl ExecError {
-    /// Classifies an error by its result code alone.
-    pub(in crate::engine) fn from_sqlite(error: &Error) -> Self {
-        fault::classify(error).map_or_else(Self::Fault, Self::Failed)
-    }
-
-    /// Converts the error of one of the server's own statements. Whatever its result code, it is a
-    /// local fault.
-    pub(in crate::engine) fn into_fault(self) -> Fault {
-        match self {
-            Self::Fault(fault) => fault,
-            Self::Interrupted => Fault::stopped("interrupted"),
-            Self::TransactionLost(_) => unreachable!("only a transaction of ours can be lost"),
-            Self::Failed(message) => Fault {
-                code: memory::shortage().map(MemoryShortage::code),
-                ..Fault::new(FaultKind::Unavailable, message)
-            },
-        }
-    }
-}
+/// The result of a text or a statement whose rows have gone to a sink.
+pub(in crate::engine) type TextResult = Result<StatementResult<()>, ExecError>;
 
 /// The counts of the latest INSERT, UPDATE or DELETE. These values are not visible to SQL.
 #[derive(Clone, Copy, Debug, Default)]
@@ -123,6 +100,12 @@ pub(in crate::engine) struct Executor<'c> {
     pub(in crate::engine) counts: &'c Cell<RowCounts>,
     /// Called before each compile or run, to reset the instruction limit or timeout.
     pub(in crate::engine) before_each: &'c dyn Fn(),
+    /// Returns the size limit of a value, for the error of a statement that exceeds it.
+    pub(in crate::engine) value_bytes_max: fn() -> i32,
+    /// Set if the connection has a table that is not in the database.
+    pub(in crate::engine) provided: Option<&'c dyn ProvidedTable>,
+    /// Set if a DROP TABLE must not leave rows without their parent table.
+    pub(in crate::engine) dropped_parents: Option<&'c DroppedParents>,
     /// Set if changed rows are recorded for change data capture.
     pub(in crate::engine) recorder: Option<&'c ChangeRecorder>,
     /// Set if the SQL and its outcomes are recorded in a log entry.
@@ -148,17 +131,16 @@ impl Executor<'_> {
         Ok(result.map_rows(|()| buffer.into_rows()))
     }
 
-    /// Like `execute_into`, but a text that changes no rows reports zeros. SQLite would repeat the
-    /// counts of an earlier text, which another client may have sent.
-    pub(in crate::engine) fn execute_with_own_counts(
+    /// Lets `execute` run one text, and reports zeros if that changes no rows. SQLite would repeat
+    /// the counts of an earlier text, which another client may have sent.
+    pub(in crate::engine) fn with_own_counts(
         &self,
-        statement: &Statement,
-        sink: &mut dyn RowSink,
-    ) -> Result<StatementResult<()>, ExecError> {
+        execute: impl FnOnce(&Executor<'_>) -> TextResult,
+    ) -> TextResult {
         let total = self.connection.total_changes();
         let last_insert_id = self.counts.get().last_insert_id;
         let counts = Cell::new(RowCounts { last_insert_id, ..RowCounts::NONE });
-        let result = Executor { counts: &counts, ..*self }.execute_into(statement, sink);
+        let result = execute(&Executor { counts: &counts, ..*self });
         // The total alone is not enough, because CREATE VIRTUAL TABLE raises it too.
         let has_counted = counts.get().rows_affected().is_some();
         if has_counted {
@@ -178,11 +160,14 @@ impl Executor<'_> {
         &self,
         statement: &Statement,
         sink: &mut dyn RowSink,
-    ) -> Result<StatementResult<()>, ExecError> {
-        if statement.sql.as_bytes().contains(&0) {
-            return Err(ExecError::Failed("the SQL text holds a NUL character".to_owned()));
-        }
-        let redirected = self.redirect_lock_query(statement)?;
+    ) -> TextResult {
+        refuse_nul(&statement.sql)?;
+        let redirected = match self.provided {
+            Some(table) if self.access == ConnectionMode::Read => table
+                .redirect(self.connection, self.authorizer, statement, self.before_each)
+                .map_err(|error| self.exec_error(&error))?,
+            _ => None,
+        };
         let statement = redirected.as_ref().unwrap_or(statement);
         let row = self.as_row(statement);
         let statement = row.as_ref().unwrap_or(statement);
@@ -226,24 +211,35 @@ impl Executor<'_> {
         last.ok_or_else(|| ExecError::Failed("incomplete input".to_owned()))
     }
 
+    /// Returns the statement with a type chosen for each of its values (see `untyped`).
+    pub(in crate::engine) fn with_types(
+        &self,
+        statement: &Statement,
+    ) -> Result<Statement, ExecError> {
+        untyped::with_types(statement, |sql, is_named| {
+            (self.before_each)();
+            untyped::find_uses(self.connection, self.authorizer, sql, is_named)
+                .map_err(|error| self.exec_error(&error))
+        })
+    }
+
     /// Runs one statement of a text.
     fn execute_one(
         &self,
         sql: &str,
         values: &mut Bindings<'_>,
         sink: &mut dyn RowSink,
-    ) -> Result<StatementResult<()>, ExecError> {
+    ) -> TextResult {
         if !self.prepare_for(sql)? {
             return Ok(self.skip(sql));
         }
         if self.access == ConnectionMode::Write
             && StatementClass::from_sql(sql) == StatementClass::Vacuum
         {
-            self.set_layout_pragmas().map_err(|error| self.exec_error(&error))?;
+            layout::set_pragmas(self.connection, self.authorizer)
+                .map_err(|error| self.exec_error(&error))?;
         }
-        if !self.authorizer.is_legacy()
-            && let Some(redefinition) = Redefinition::parse(sql)
-        {
+        if let Some(redefinition) = Redefinition::parse(sql) {
             return self.redefine(sql, &redefinition);
         }
         let (compiled, event) = self.compile(sql)?;
@@ -255,7 +251,8 @@ impl Executor<'_> {
             sink,
         )?;
         if event == Some(CompileEvent::Layout) {
-            self.apply_layout_if_empty().map_err(|error| self.exec_error(&error))?;
+            layout::apply_if_empty(self.connection, self.authorizer)
+                .map_err(|error| self.exec_error(&error))?;
         }
         Ok(result)
     }
@@ -265,14 +262,26 @@ impl Executor<'_> {
     fn prepare_for(&self, sql: &str) -> Result<bool, ExecError> {
         self.sync_foreign_keys(sql)?;
         self.prepare_to_compile()?;
-        if self.access == ConnectionMode::Read || self.authorizer.is_legacy() {
+        if self.access == ConnectionMode::Read {
             return Ok(true);
         }
-        if !self.accept_dumped(sql).map_err(|error| self.exec_error(&error))? {
-            return Ok(false);
+        match self.admit(sql).map_err(|error| self.exec_error(&error))? {
+            Admission::Run => Ok(true),
+            Admission::Skip => Ok(false),
+            Admission::Refuse(message) => Err(ExecError::Failed(message.to_owned())),
         }
-        self.arrange_keys(sql).map_err(|error| self.exec_error(&error))?;
-        self.protect_locks(sql)
+    }
+
+    /// Applies the rules for tables that SQLite or the server maintains to a statement of a write.
+    fn admit(&self, sql: &str) -> rusqlite::Result<Admission> {
+        let Self { connection, authorizer, .. } = *self;
+        if !dumped::accept(connection, authorizer, sql)? {
+            return Ok(Admission::Skip);
+        }
+        keys::statements::arrange(connection, authorizer, sql)?;
+        self.provided.map_or(Ok(Admission::Run), |table| {
+            table.admit(connection, authorizer, sql, self.may_write_shadows)
+        })
     }
 
     /// Records a statement as a no-op without running it, and returns its result.
@@ -288,14 +297,16 @@ impl Executor<'_> {
     fn sync_foreign_keys(&self, sql: &str) -> Result<(), ExecError> {
         let Some(keys) = self.keys else { return Ok(()) };
         let is_on = keys.borrow_mut().follow(sql, self.connection.is_autocommit());
-        self.note_suspended_keys(keys.borrow().exempts_drops());
+        if let Some(dropped) = self.dropped_parents {
+            dropped.note_suspended_keys(keys.borrow().exempts_drops());
+        }
         let set = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on);
         set.map(drop).map_err(|error| self.exec_error(&error))
     }
 
     /// Restarts the statement's limit, refreshes the authorizer's summary of the schema if needed,
     /// and discards what it has recorded about earlier statements.
-    pub(super) fn prepare_to_compile(&self) -> Result<(), ExecError> {
+    pub(in crate::engine) fn prepare_to_compile(&self) -> Result<(), ExecError> {
         (self.before_each)();
         if self.authorizer.schema_changed.get()
             && self.access == ConnectionMode::Write
@@ -311,7 +322,7 @@ impl Executor<'_> {
     }
 
     /// Compiles one statement, and handles the event that the authorizer has recorded.
-    fn compile(
+    pub(in crate::engine) fn compile(
         &self,
         sql: &str,
     ) -> Result<(Option<rusqlite::Statement<'_>>, Option<CompileEvent>), ExecError> {
@@ -348,31 +359,14 @@ impl Executor<'_> {
         self.authorizer.forget_schema(self.connection).map_err(|error| self.exec_error(&error))
     }
 
-    /// Repeats the `page_size` and `auto_vacuum` pragmas that take effect at the next VACUUM,
-    /// because they may have been set on another connection.
-    fn set_layout_pragmas(&self) -> rusqlite::Result<()> {
-        let set = |(name, value)| self.connection.pragma_update(None, name, value);
-        self.authorizer.as_trusted(|| self.authorizer.layout().into_iter().try_for_each(set))
-    }
-
-    /// Applies the layout pragmas immediately if the database is empty. Plain SQLite needs no
-    /// VACUUM for a new database, but a node's database already has its first page.
-    fn apply_layout_if_empty(&self) -> rusqlite::Result<()> {
-        if self.connection.is_autocommit() && schema::is_empty(self.connection)? {
-            self.set_layout_pragmas()?;
-            self.authorizer.as_trusted(|| self.connection.execute_batch("VACUUM"))?;
-        }
-        Ok(())
-    }
-
     /// Binds and runs a statement.
-    pub(super) fn execute_compiled(
+    pub(in crate::engine) fn execute_compiled(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
         (sql, class): (&str, StatementClass),
         values: &mut Bindings<'_>,
         sink: &mut dyn RowSink,
-    ) -> Result<StatementResult<()>, ExecError> {
+    ) -> TextResult {
         if self.access == ConnectionMode::Read && !reads_only(compiled, sql) {
             return Err(ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string()));
         }
@@ -384,7 +378,11 @@ impl Executor<'_> {
         let bound =
             if self.is_exact { values.bind_exactly(compiled) } else { values.bind(compiled) };
         bound.map_err(|unbound| self.bind_error(unbound))?;
-        self.protect_parents(sql, class).map_err(|error| self.exec_error(&error))?;
+        if let Some(dropped) = self.dropped_parents {
+            dropped
+                .check_statement(self.connection, self.authorizer, (sql, class), self.before_each)
+                .map_err(|error| self.exec_error(&error))?;
+        }
         self.execute_bound(compiled, (sql, class), sink)
     }
 
@@ -394,7 +392,7 @@ impl Executor<'_> {
         compiled: &mut rusqlite::Statement<'_>,
         (sql, class): (&str, StatementClass),
         sink: &mut dyn RowSink,
-    ) -> Result<StatementResult<()>, ExecError> {
+    ) -> TextResult {
         // The progress handler counts from this counter. Reset it so that a cached statement
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
@@ -403,7 +401,9 @@ impl Executor<'_> {
         let result = self.run_checked(sql, || self.step(compiled, class, sink));
         // The total includes the rows of triggers.
         let counted = self.connection.total_changes().wrapping_sub(total);
-        self.note_indirect_tables((sql, class), counted);
+        if let Some(tables) = self.indirect_tables {
+            tables.borrow_mut().note(self.connection, self.authorizer, (sql, class), counted);
+        }
         let has_counted = counted != 0;
         if result.is_ok() {
             let has_written = !compiled.readonly()
@@ -418,11 +418,7 @@ impl Executor<'_> {
     }
 
     /// Runs libSQL's `ALTER TABLE ... ALTER COLUMN` (see `alter_column`).
-    fn redefine(
-        &self,
-        sql: &str,
-        redefinition: &Redefinition,
-    ) -> Result<StatementResult<()>, ExecError> {
+    fn redefine(&self, sql: &str, redefinition: &Redefinition) -> TextResult {
         if self.access == ConnectionMode::Read {
             return Err(ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string()));
         }
@@ -447,11 +443,7 @@ impl Executor<'_> {
 
     /// Runs a statement by calling `step`, then checks that any enclosing transaction is still
     /// open.
-    fn run_checked(
-        &self,
-        sql: &str,
-        step: impl FnOnce() -> Result<StatementResult<()>, ExecError>,
-    ) -> Result<StatementResult<()>, ExecError> {
+    fn run_checked(&self, sql: &str, step: impl FnOnce() -> TextResult) -> TextResult {
         // Short statements never reach the progress handler.
         if running::must_stop() {
             return Err(ExecError::Interrupted);
@@ -476,6 +468,30 @@ impl Executor<'_> {
             });
         }
         result
+    }
+
+    /// Checks whether a statement has lost the open transaction. When it runs out of memory, SQLite
+    /// may roll back the whole transaction. The request's next statements would then commit one by
+    /// one, so the request fails as a whole instead.
+    fn after_step<T>(&self, result: Result<T, ExecError>, was_open: bool) -> Result<T, ExecError> {
+        memory::next_statement();
+        // A request with `transaction` ends at its first failure anyway.
+        let is_lost = was_open
+            && self.connection.is_autocommit()
+            && !self.authorizer.in_request_transaction.get();
+        if is_lost && result.is_ok() {
+            self.uncommitted.inspect(|writes| writes.borrow_mut().end_transaction());
+        }
+        match &result {
+            Err(ExecError::Failed(message))
+                if is_lost
+                    && self.access == ConnectionMode::Write
+                    && self.authorizer.cause(message) == Some(SqlCause::MemoryLimit) =>
+            {
+                Err(ExecError::Fault(Fault::short_of(MemoryShortage::ExceedsLimit)))
+            }
+            _ => result,
+        }
     }
 
     fn record_effect(&self, statement: FinishedStatement<'_>) {
@@ -511,7 +527,7 @@ impl Executor<'_> {
         }
     }
 
-    pub(super) fn bind_error(&self, unbound: BindError) -> ExecError {
+    pub(in crate::engine) fn bind_error(&self, unbound: BindError) -> ExecError {
         match unbound {
             BindError::Mismatch(message) => {
                 self.authorizer.note_code(ffi::SQLITE_RANGE);
@@ -521,37 +537,19 @@ impl Executor<'_> {
         }
     }
 
-    /// Classifies an error from SQLite. Also records its result code, and clears the authorizer's
-    /// last refusal.
+    /// Classifies an error from SQLite.
     pub(in crate::engine) fn exec_error(&self, error: &Error) -> ExecError {
-        // rusqlite reports no code for an error that has a position in the SQL text.
-        let has_position = matches!(error, Error::SqlInputError { .. });
-        let code = error.sqlite_extended_error_code().or(has_position.then_some(ffi::SQLITE_ERROR));
-        self.authorizer.note_code(code.unwrap_or(0));
-        let denial = self.authorizer.take_denial();
-        match error.sqlite_extended_error_code().map(|code| code & 0xff) {
-            Some(code) if let Some(stop) = self.beyond_budget(code, error) => stop,
-            Some(ffi::SQLITE_INTERRUPT) => ExecError::Interrupted,
-            Some(ffi::SQLITE_AUTH) if let Some(denial) = denial => {
-                ExecError::Failed(denial.to_string())
-            }
-            // SQLite reports a refused function as a plain error.
-            code if self.access == ConnectionMode::Read
-                && (code == Some(ffi::SQLITE_READONLY)
-                    || denial == Some(AuthorizerDenial::WriteInQuery)) =>
-            {
-                ExecError::Failed(AuthorizerDenial::WriteInQuery.to_string())
-            }
-            // SQLite also refuses the rest of the transaction with this code.
-            Some(ffi::SQLITE_CORRUPT) if self.authorizer.unparsed.get() => {
-                ExecError::Failed(fault::message(error))
-            }
-            Some(ffi::SQLITE_ERROR) if let Some(message) = self.explain_locks(error) => {
-                ExecError::Failed(message.to_owned())
-            }
-            _ => ExecError::from_sqlite(error),
-        }
+        let bytes_max = (self.value_bytes_max)();
+        ExecError::from_statement(error, self.authorizer, self.access, bytes_max, self.provided)
     }
+}
+
+/// Fails if the text has a NUL, at which SQLite would stop reading.
+pub(in crate::engine) fn refuse_nul(sql: &str) -> Result<(), ExecError> {
+    if sql.as_bytes().contains(&0) {
+        return Err(ExecError::Failed("the SQL text holds a NUL character".to_owned()));
+    }
+    Ok(())
 }
 
 /// Whether a read connection may run the statement. SQLite does not report every harmless PRAGMA as

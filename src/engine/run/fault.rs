@@ -2,8 +2,8 @@
 //!
 //! An error that the statement itself causes, such as a constraint violation, is its outcome and is
 //! returned to the client. A fault (full disk, I/O error, out of memory) must never become an
-//! outcome. Otherwise the leader would commit the rest of the request, and nodes that replay a
-//! legacy entry, which holds SQL instead of pages, would diverge.
+//! outcome. Otherwise the leader would commit the rest of the request, and nodes that replay the
+//! same SQL would diverge.
 //!
 //! `classify` decides by SQLite's result code. A VFS can return only a code, so it leaves further
 //! details in thread-locals of this module.

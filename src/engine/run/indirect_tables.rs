@@ -9,8 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 
+use rusqlite::Connection;
+
+use super::authorizer::Authorizer;
 use super::compile;
-use super::execute::Executor;
 use crate::engine::sql::class::StatementClass;
 
 /// More than the statement cache holds.
@@ -40,31 +42,33 @@ impl IndirectTables {
         let others = targets.get(1..).unwrap_or_default().to_vec();
         self.remembered.insert(self.hasher.hash_one(sql), others);
     }
-}
 
-impl Executor<'_> {
     /// Call this after each run of a statement, which has added `counted` to `total_changes()`.
-    pub(super) fn note_indirect_tables(&self, (sql, class): (&str, StatementClass), counted: u64) {
-        let Some(tables) = self.indirect_tables else { return };
+    pub(super) fn note(
+        &mut self,
+        connection: &Connection,
+        authorizer: &Authorizer,
+        (sql, class): (&str, StatementClass),
+        counted: u64,
+    ) {
         let has_other_rows = match class {
             // Dropping a table runs the actions of foreign keys that refer to it.
             StatementClass::Drop => counted > 0,
-            _ => class.changes_rows() && counted > self.connection.changes(),
+            _ => class.changes_rows() && counted > connection.changes(),
         };
-        let targets = self.authorizer.take_targets();
+        let targets = authorizer.take_targets();
         if targets.len() > 1 || has_other_rows && !targets.is_empty() {
-            tables.borrow_mut().remember(sql, &targets);
+            self.remember(sql, &targets);
         }
         if !has_other_rows {
             return;
         }
-        let tables = &mut *tables.borrow_mut();
-        let key = tables.hasher.hash_one(sql);
-        if !tables.remembered.contains_key(&key) {
+        let key = self.hasher.hash_one(sql);
+        if !self.remembered.contains_key(&key) {
             // A failure must not fail the statement, which has already run.
-            compile::one(self.connection, sql).ok();
-            tables.remember(sql, &self.authorizer.take_targets());
+            compile::one(connection, sql).ok();
+            self.remember(sql, &authorizer.take_targets());
         }
-        tables.written.extend(tables.remembered.get(&key).into_iter().flatten().cloned());
+        self.written.extend(self.remembered.get(&key).into_iter().flatten().cloned());
     }
 }

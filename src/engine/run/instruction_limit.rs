@@ -1,9 +1,7 @@
 //! The progress handler of write connections, which limits a write's duration in SQLite VM
 //! instructions rather than seconds.
 //!
-//! Normally only the leader runs a write. However, every node runs the SQL of legacy entries (see
-//! `engine::legacy`), and such a statement must fail on all nodes or on none, which a time limit
-//! cannot guarantee.
+//! Unlike a time limit, this gives a statement the same outcome on every node and at every replay.
 //!
 //! The handler also interrupts a statement at shutdown, on a kill, when its client disconnects and
 //! when memory is refused. Only the instruction limit is deterministic, so `take_exceeded`

@@ -8,7 +8,8 @@
 use rusqlite::config::DbConfig;
 
 use super::authorizer::ConnectionMode;
-use super::execute::{ExecError, Executor, RowCounts};
+use super::exec_error::ExecError;
+use super::execute::{Executor, RowCounts};
 use super::rows::RowBuffer;
 use super::{compile, extensions, raw};
 use crate::common::memory;
@@ -44,8 +45,8 @@ impl Executor<'_> {
     pub(super) fn as_row(&self, Statement { sql, parameters }: &Statement) -> Option<Statement> {
         let is_bare = matches!(parameters, Parameters::Positional(values) if values.is_empty());
         let may_keep = self.keep_compiled || self.may_write_shadows;
-        let is_usual = self.access == ConnectionMode::Write && !self.authorizer.is_legacy();
-        if !(is_bare && may_keep && is_usual && compile::is_short(sql)) {
+        let is_write = self.access == ConnectionMode::Write;
+        if !(is_bare && may_keep && is_write && compile::is_short(sql)) {
             return None;
         }
         row::with_parameters(sql, literal_rules())

@@ -5,10 +5,10 @@
 //!
 //! | area | files |
 //! |---|---|
-//! | what SQL may do | `authorizer`, `denial`, `schema`, `dropped_parents` |
+//! | what SQL may do | `authorizer`, `denial`, `schema`, `dropped_parents`, `provided_table` |
 //! | compiling | `compile`, `statement_cache`, `literals`, `bind`, `untyped` |
 //! | results | `cursor`, `columns`, `rows`, `row_spool`, `outcome` |
-//! | errors | `fault`, `codes`, `limit_errors` |
+//! | errors | `exec_error`, `fault`, `codes` |
 //! | what a write has done | `effects`, `fail_clause`, `indirect_tables`, `uncommitted` |
 //! | limits and long statements | `instruction_limit`, `meanwhile`, `query_log` |
 //! | memory | `heap`, `recycled_blocks` |
@@ -16,6 +16,7 @@
 //! | added SQL features | `alter_column`, `alter_default`, `extensions`, `regexp`, `series` |
 //! | the schemas and dumps of `sqlite3` | `dumped` |
 //! | sessions | `session_step`, `repeat` |
+//! | the page size and `auto_vacuum` | `layout` |
 //! | files | `vfs`, `checksum_vfs`, `watched_vfs`, `mapped_files`, `sliced_checkpoint` |
 //! | calls that `rusqlite` does not offer | `raw` |
 
@@ -32,9 +33,10 @@ pub(crate) mod counters;
 mod cursor;
 pub(super) mod data_version;
 pub(super) mod denial;
-mod dropped_parents;
+pub(super) mod dropped_parents;
 mod dumped;
 pub(crate) mod effects;
+pub(super) mod exec_error;
 pub(super) mod execute;
 pub(crate) mod extensions;
 pub(super) mod fail_clause;
@@ -42,11 +44,12 @@ pub mod fault;
 pub(crate) mod heap;
 pub(super) mod indirect_tables;
 pub mod instruction_limit;
-mod limit_errors;
+mod layout;
 pub(super) mod literals;
 pub(super) mod mapped_files;
 pub mod meanwhile;
 pub mod outcome;
+pub(super) mod provided_table;
 pub(crate) mod query_log;
 pub(super) mod random;
 pub(crate) mod raw;
@@ -56,7 +59,7 @@ mod repeat;
 pub(super) mod row_spool;
 pub(super) mod rows;
 pub(super) mod schema;
-mod search;
+pub(super) mod search;
 mod series;
 pub(crate) mod session_step;
 pub(super) mod sliced_checkpoint;

@@ -1,6 +1,7 @@
 //! Runs a write again with other values, without examining its text or looking it up each time.
 
-use super::execute::{ExecError, Executor};
+use super::exec_error::ExecError;
+use super::execute::Executor;
 use super::outcome::Columns;
 use super::rows::{FetchedRow, RowSink, SinkError};
 use super::{bind, compile};

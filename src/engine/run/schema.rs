@@ -16,10 +16,10 @@ use super::raw;
 use crate::common::memory;
 use crate::common::memory::MemoryShortage;
 use crate::common::util::error_code::MEMORY_LIMIT;
-use crate::engine::export::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::engine::keys;
 use crate::engine::sql::lexer::Tokens;
 use crate::engine::sql::scan;
+use crate::engine::sql::virtual_module::{RowStorage, ShadowTables, VirtualModule};
 
 const HAS_DEFERRED: &str = "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema
                             WHERE type='table' AND instr(upper(sql), 'DEFERRED'))";

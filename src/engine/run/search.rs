@@ -49,7 +49,11 @@ impl ToSql for Replaced {
 /// Overrides the built-in functions. Results are limited to `bytes_max` bytes. With `keeps_type`,
 /// an empty pattern returns the first argument without converting it to text, as log entries of
 /// format 1 require.
-pub(super) fn install(connection: &Connection, bytes_max: usize, keeps_type: bool) -> Result<()> {
+pub(in crate::engine) fn install(
+    connection: &Connection,
+    bytes_max: usize,
+    keeps_type: bool,
+) -> Result<()> {
     connection.create_scalar_function("instr", 2, PURE, |context| {
         let are_blobs = (0..2).all(|at| matches!(context.get_raw(at), ValueRef::Blob(_)));
         let (Some(searched), Some(pattern)) = (text(context, 0)?, text(context, 1)?) else {

@@ -10,12 +10,13 @@ use std::io;
 use std::time::Instant;
 
 use super::counters::{CounterOrigins, SessionTotals};
-use super::execute::{ExecError, Executor, RowCounts};
+use super::exec_error::ExecError;
+use super::execute::{Executor, RowCounts};
 use super::outcome::{Columns, Rows};
 use super::query_log::StatementTimer;
 use super::row_spool::RowSpool;
 use super::rows::{FetchedRow, RowBuffer, RowSink, SinkError};
-use super::{compile, raw};
+use super::{columns, compile, raw};
 use crate::engine::session::{
     SESSION_CLOSES, SessionContext, SessionStep, SessionStepResult, StatementDescription,
     StepAction, StepError, StepOutput, StoredTexts,
@@ -39,61 +40,61 @@ pub(crate) struct ResultBudget {
     pub(crate) may_spool: bool,
 }
 
-impl Executor<'_> {
+impl SessionContext {
     /// Sets the session's pragmas. The authorizer checks them again, because the schema may have
     /// changed.
-    pub(in crate::engine) fn set_pragmas(&self, context: &SessionContext) -> Result<(), ExecError> {
-        for (name, value) in &context.pragmas {
+    pub(in crate::engine) fn set_pragmas(&self, run: &Executor<'_>) -> Result<(), ExecError> {
+        for (name, value) in &self.pragmas {
             if pragmas::is_session_pragma(name) {
                 let sql = format!("PRAGMA {name}='{}'", value.replace('\'', "''"));
-                self.execute(&Statement::plain(sql))?;
+                run.execute(&Statement::plain(sql))?;
             }
         }
         Ok(())
     }
 
-    /// Runs a step and brings `context` up to date. `ExecError::Failed` is never returned.
+    /// Runs a step and brings the context up to date. `ExecError::Failed` is never returned.
     pub(in crate::engine) fn perform(
-        &self,
+        &mut self,
+        run: &Executor<'_>,
         step: &SessionStep,
-        context: &mut SessionContext,
         results: &mut ResultBudget,
         stream: Option<&mut dyn RowSink>,
     ) -> Result<SessionStepResult, ExecError> {
-        self.authorizer.take_code();
+        run.authorizer.take_code();
         let done = match &step.kind {
             StepAction::Invalid(failure) => return Ok(SessionStepResult::Failed(failure.clone())),
             StepAction::Describe => {
-                self.describe(&step.statement.sql).map(SessionStepResult::Described)
+                describe(run, &step.statement.sql).map(SessionStepResult::Described)
             }
             StepAction::RunInserts | StepAction::RunMany(..) => {
                 unreachable!("the writer makes a step of each statement")
             }
             StepAction::Run(_) => {
-                self.run_step(step, context, results, stream).map(SessionStepResult::Ran)
+                self.run_step(run, step, results, stream).map(SessionStepResult::Ran)
             }
         };
-        let has_refused = self.counters.has_refused();
-        self.counters.set_origins(CounterOrigins::default());
+        let has_refused = run.counters.has_refused();
+        run.counters.set_origins(CounterOrigins::default());
         match done {
             Err(ExecError::Failed(message)) if has_refused => {
                 Ok(SessionStepResult::Failed(StepError::new(SESSION_CLOSES, &message)))
             }
             Err(ExecError::Failed(message)) => Ok(SessionStepResult::Failed(
-                StepError::from_sqlite(self.authorizer.take_code(), message),
+                StepError::from_sqlite(run.authorizer.take_code(), message),
             )),
             done => done,
         }
     }
 
     fn run_step(
-        &self,
+        &mut self,
+        run: &Executor<'_>,
         step: &SessionStep,
-        context: &mut SessionContext,
         results: &mut ResultBudget,
         stream: Option<&mut dyn RowSink>,
     ) -> Result<StepOutput, ExecError> {
-        let _timer = StatementTimer::start(&step.statement, self.held_lines);
+        let _timer = StatementTimer::start(&step.statement, run.held_lines);
         let (class, started) = (step.class(), Instant::now());
         let bytes_max = if class.may_read() { results.read_bytes_max } else { 0 };
         let mut sink = StepSink {
@@ -106,75 +107,76 @@ impl Executor<'_> {
             bytes_max,
         };
         let into: &mut dyn RowSink = if let Some(stream) = stream { stream } else { &mut sink };
-        let rows_changed = self.with_counters(class, context, &mut |run| {
+        let rows_changed = self.with_counters(run, class, &mut |run| {
             run.execute_into(&step.statement, into).map(drop)
         })?;
         results.bytes = sink.buffer.bytes;
-        if self.connection.is_autocommit() {
-            context.follow_pragma(step);
+        if run.connection.is_autocommit() {
+            self.follow_pragma(step);
         }
         Ok(StepOutput {
             rows: sink.buffer.into_rows(),
             stored_texts: sink.stored_texts,
             spool: sink.spool,
             rows_changed,
-            last_insert_id: (class == StatementClass::Insert).then_some(context.last_insert_id),
+            last_insert_id: (class == StatementClass::Insert).then_some(self.last_insert_id),
             time: started.elapsed(),
         })
     }
 
-    /// Runs statements of one class with the session's counters, and updates the counters in
-    /// `context`. Returns how many rows the last statement has changed.
+    /// Runs statements of one class with the session's counters, and updates those. Returns how
+    /// many rows the last statement has changed.
     pub(in crate::engine) fn with_counters(
-        &self,
+        &mut self,
+        run: &Executor<'_>,
         class: StatementClass,
-        context: &mut SessionContext,
         work: &mut dyn FnMut(&Executor<'_>) -> Result<(), ExecError>,
     ) -> Result<u64, ExecError> {
-        let Self { connection, counters, .. } = *self;
+        let Executor { connection, counters, .. } = *run;
         let total_before = connection.total_changes();
-        counters.set_origins(context.counter_origins);
-        raw::set_last_insert_rowid(connection, context.last_insert_id);
-        let SessionContext { changes, total_changes, .. } = *context;
+        counters.set_origins(self.counter_origins);
+        raw::set_last_insert_rowid(connection, self.last_insert_id);
+        let Self { changes, total_changes, .. } = *self;
         raw::set_changes(connection, changes);
         counters.set_session_totals(Some(SessionTotals { total_changes, total_before }));
-        self.authorizer.has_run.take();
+        run.authorizer.has_run.take();
         let counts = Cell::new(RowCounts::NONE);
-        let result = work(&Executor { counts: &counts, ..*self });
+        let result = work(&Executor { counts: &counts, ..*run });
         counters.set_session_totals(None);
-        context.pragmas.extend(self.authorizer.take_pragmas());
+        self.pragmas.extend(run.authorizer.take_pragmas());
 
         let rows_changed = counts.get().rows_affected();
         // A statement that fails while running also sets the counts.
-        let has_failed = result.is_err() && self.authorizer.has_run.take() && class.changes_rows();
+        let has_failed = result.is_err() && run.authorizer.has_run.take() && class.changes_rows();
         if rows_changed.is_some() || has_failed {
             let added = connection.total_changes().saturating_sub(total_before);
-            context.total_changes = total_changes.saturating_add(added);
-            context.counter_origins = counters.origins();
-            context.changes = connection.changes();
-            context.last_insert_id = connection.last_insert_rowid();
+            self.total_changes = total_changes.saturating_add(added);
+            self.counter_origins = counters.origins();
+            self.changes = connection.changes();
+            self.last_insert_id = connection.last_insert_rowid();
         }
         result.map(|()| rows_changed.unwrap_or(0))
     }
+}
 
-    fn describe(&self, sql: &str) -> Result<StatementDescription, ExecError> {
-        if Redefinition::parse(sql).is_some() {
-            return Ok(StatementDescription::default());
-        }
-        (self.before_each)();
-        self.authorizer.outdated_locks.set(false);
-        let compiled = compile::one(self.connection, sql).map_err(|error| self.exec_error(&error));
-        self.authorizer.take_event();
-        self.authorizer.take_pragmas();
-        let Some(compiled) = compiled? else { return Ok(StatementDescription::default()) };
-        let name = |position| compiled.parameter_name(position).map(str::to_owned);
-        Ok(StatementDescription {
-            parameters: (1..=compiled.parameter_count()).map(name).collect(),
-            rows: Rows::from(self.columns(&compiled)),
-            is_explain: compiled.is_explain() != 0,
-            is_read_only: compiled.readonly(),
-        })
+/// Compiles a statement, and returns its parameters and columns.
+fn describe(run: &Executor<'_>, sql: &str) -> Result<StatementDescription, ExecError> {
+    if Redefinition::parse(sql).is_some() {
+        return Ok(StatementDescription::default());
     }
+    (run.before_each)();
+    run.authorizer.block(None);
+    let compiled = compile::one(run.connection, sql).map_err(|error| run.exec_error(&error));
+    run.authorizer.take_event();
+    run.authorizer.take_pragmas();
+    let Some(compiled) = compiled? else { return Ok(StatementDescription::default()) };
+    let name = |position| compiled.parameter_name(position).map(str::to_owned);
+    Ok(StatementDescription {
+        parameters: (1..=compiled.parameter_count()).map(name).collect(),
+        rows: Rows::from(columns::read(&compiled, run.is_exact, run.qualify_columns)),
+        is_explain: compiled.is_explain() != 0,
+        is_read_only: compiled.readonly(),
+    })
 }
 
 /// Buffers a step's rows if the client wants them, and spools a large result to a temporary file.

@@ -15,8 +15,6 @@ use rusqlite::{Connection, PrepFlags, Result, Statement};
 
 use super::data_version::DataVersion;
 use crate::engine::keys::{DumpProgress, hiding};
-use crate::engine::locks::LockView;
-use crate::engine::sql::foreign_keys::DroppedParents;
 
 /// Field order matters: the statements must drop before the connection.
 #[derive(derive_more::Deref)]
@@ -27,14 +25,11 @@ pub(in crate::engine) struct CachingConnection {
     /// The `Rc` is never cloned. It only gives the connection a stable address.
     #[deref(forward)]
     connection: Rc<Connection>,
-    pub(in crate::engine) locks: LockView,
     /// Tracks the table of idempotency keys while an SQL dump is loaded.
     pub(in crate::engine) dump: Cell<DumpProgress>,
     /// The replacement for `PRAGMA data_version`. `None` for a standalone file, which has no log,
     /// and when replaying SQL from the log.
     pub(in crate::engine) data_version: Option<Arc<DataVersion>>,
-    /// Set only on the connection that runs new writes.
-    pub(in crate::engine) dropped_parents: Option<RefCell<DroppedParents>>,
 }
 
 // SAFETY: a connection may move between threads, and everything that refers to it moves with this
@@ -43,15 +38,12 @@ unsafe impl Send for CachingConnection {}
 
 impl CachingConnection {
     pub(in crate::engine) fn new(connection: Connection, statements_max: usize) -> Self {
-        let (connection, locks) = (Rc::new(connection), LockView::default());
         Self {
             statements: RefCell::default(),
             statements_max,
-            connection,
-            locks,
+            connection: Rc::new(connection),
             dump: Cell::default(),
             data_version: None,
-            dropped_parents: None,
         }
     }
 

@@ -23,8 +23,8 @@ use super::survey::{
 };
 use super::virtual_tables;
 use crate::engine::check::untrusted::harden;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::files::header::{DatabaseHeader, TextEncoding};
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::state_pages::StatePages;
 
 /// The table for rows that cannot be put into their own table. The `.recover` command of `sqlite3`

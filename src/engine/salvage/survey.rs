@@ -17,8 +17,8 @@ use rusqlite::types::ValueRef;
 use crate::engine::btree_page::{BtreeError, BtreePage, DEPTH_MAX};
 use crate::engine::check::index_scan::{record_values, utf8};
 use crate::engine::compare::changed_rows::btree::BtreeReader;
-use crate::engine::export::dump::{RowStorage, VirtualModule};
 use crate::engine::files::header::TextEncoding;
+use crate::engine::sql::virtual_module::{RowStorage, VirtualModule};
 use crate::engine::state_pages::StatePages;
 
 /// The first and the last row id that a page can hold.

@@ -10,8 +10,8 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::survey::{SchemaRecord, rejection};
-use crate::engine::export::dump::literal::quote_name;
-use crate::engine::export::dump::{RowStorage, VirtualModule, quote};
+use crate::engine::sql::schema_sql::{quote, quote_name};
+use crate::engine::sql::virtual_module::{RowStorage, VirtualModule};
 
 /// Adds all virtual tables in `schema`. `damaged` lists the ordinary and shadow tables that have
 /// lost rows. Returns a sentence for each virtual table that may have lost rows as a result.

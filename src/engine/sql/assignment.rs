@@ -1,7 +1,7 @@
 //! One `column = value` of a SET clause, and whether it only adds to the column.
 //!
-//! `revert` can keep a later `SET n = n + 1` while it takes an earlier write out of the sum. Any
-//! other use of the old value, such as `SET n = n * 2`, does not allow that.
+//! Additions commute, so an earlier write can be taken out of the sum while a later `SET n = n + 1`
+//! stays. Any other use of the old value, such as `SET n = n * 2`, does not allow that.
 
 use super::tokens::{is_any, name_of, top_level};
 use crate::engine::sql::lexer::{Kind, Token};

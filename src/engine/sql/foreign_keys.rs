@@ -13,8 +13,6 @@
 //! * Inside a transaction, ON only undoes an OFF of that transaction, and never applies to DROP or
 //!   ALTER.
 
-use std::collections::BTreeSet;
-
 use super::class::StatementClass;
 use super::nesting::TransactionNesting;
 
@@ -40,17 +38,6 @@ impl KeyEnforcement {
     fn limit_in_transaction(self) -> Self {
         self.min(Self::ForRows)
     }
-}
-
-/// The unchecked drops on one connection, for `run::dropped_parents`.
-#[derive(Default)]
-pub(in crate::engine) struct DroppedParents {
-    /// Whether foreign keys are off for the next statement although nobody has turned them off.
-    pub(in crate::engine) are_keys_suspended: bool,
-    /// The tables that the open transaction has dropped in that way.
-    pub(in crate::engine) tables: BTreeSet<String>,
-    /// The client's own transaction. It is not open inside a transaction of the server.
-    pub(in crate::engine) nesting: TransactionNesting,
 }
 
 /// Tracks the foreign key setting through the statements of one script or request.

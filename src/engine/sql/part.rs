@@ -4,8 +4,6 @@
 //! A script runs in one transaction on a shared connection, so some of its statements must not run
 //! as they are: BEGIN and COMMIT, pragmas meant for the program that wrote the script, and direct
 //! writes to the schema table. `ScriptStatement` identifies these for the loader.
-//!
-//! The module also defines the comments that identify the scripts that Quorlite generates itself.
 
 use super::class::{StatementClass, statement};
 use super::lexer::{Kind, Token};
@@ -18,23 +16,6 @@ const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 
 /// The words of the statement that [`ScriptStatement::SequenceTable`] represents.
 const SEQUENCE_WORDS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence name seq";
-
-/// Begins the script of a revert. The number of the entry follows.
-pub(crate) const REVERT_COMMENT: &str = "/* revert of entry ";
-
-/// Begins the script of a restore of tables.
-pub(crate) const RESTORE_COMMENT: &str = "/* restore of tables */";
-
-/// Whether `sql` is the start of a generated script for a revert, or for a restore of tables.
-pub(crate) fn is_generated_script(sql: &str) -> bool {
-    sql.starts_with(REVERT_COMMENT) || sql.starts_with(RESTORE_COMMENT)
-}
-
-/// The comment that begins a generated script. It is displayed instead of the statements, which are
-/// of no use to the user.
-pub(crate) fn script_comment(sql: &str) -> Option<&str> {
-    if is_generated_script(sql) { sql.split_inclusive("*/").next() } else { None }
-}
 
 /// The kind of a statement in a script.
 #[derive(Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! restore. The server recognises these queries by their text, so a change would break the client
 //! of the last release.
 
-use crate::engine::export::dump::literal::quote_name;
+use super::schema_sql::quote_name;
 
 /// Selects the schema, without SQLite's internal tables. Shadow tables are included.
 pub const SCHEMA_SQL: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema \

@@ -16,7 +16,7 @@ use crate::common::memory;
 use crate::common::text::Utf8;
 
 /// Bytes read at a time.
-const CHUNK_BYTES: usize = 64 * 1024;
+pub(in crate::engine) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The maximum length of a script's statement in bytes. It is in memory several times while it
 /// runs.
@@ -25,6 +25,8 @@ pub const STATEMENT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The maximum length of a statement in a loaded script. It fits the largest row, which a dump
 /// writes with two hex digits per byte.
 pub(crate) const DUMPED_BYTES_MAX: usize = 513 * 1024 * 1024;
+
+pub(in crate::engine) const TOO_LONG: &str = "a statement of the script is too long";
 
 /// A longer statement that ends inside quotes is refused before SQLite sees it, because SQLite's
 /// error would repeat all of the quoted text.
@@ -305,8 +307,6 @@ pub struct Statements<'r> {
     /// Whether errors include the line number. Those of `/db/load` must not, because clients parse
     /// them.
     pub(in crate::engine) names_line: bool,
-    /// Passes shell commands, NULs and carriage returns on to SQLite, as release 0.1.0 did.
-    pub(in crate::engine) is_legacy: bool,
     /// Whether a CR LF is always data, because the text is an argument and not a file.
     pub(crate) is_argument: bool,
     /// Bytes charged to the memory budget for the last statement.
@@ -328,7 +328,6 @@ impl<'r> Statements<'r> {
             line: 1,
             count: 0,
             names_line: false,
-            is_legacy: false,
             is_argument: false,
             charged: 0,
             check_length: |_| Ok(()),
@@ -371,9 +370,8 @@ impl<'r> Statements<'r> {
             self.charged += length;
             text.extend_from_slice(&rest[..length]);
             self.at += length;
-            let bytes_max = if self.is_legacy { STATEMENT_BYTES_MAX } else { DUMPED_BYTES_MAX };
-            if text.len() > bytes_max {
-                return Err(self.unfinished(&text, "a statement of the script is too long"));
+            if text.len() > DUMPED_BYTES_MAX {
+                return Err(self.unfinished(&text, TOO_LONG));
             }
             if end.is_some() {
                 let next = self.peek()?;
@@ -399,9 +397,6 @@ impl<'r> Statements<'r> {
     /// The error for a statement that cannot be read to its end. It reports the statement's first
     /// line, which is where a stray quote usually is.
     fn unfinished(&self, text: &[u8], problem: impl fmt::Display) -> io::Error {
-        if self.is_legacy {
-            return invalid(&problem.to_string());
-        }
         let valid = text.utf8_chunks().next().map_or("", |chunk| chunk.valid());
         let before = &text[..scan::first_word(valid).unwrap_or(0)];
         invalid(&format!("{problem} (line {})", self.line_next + count_lines(before)))
@@ -422,11 +417,6 @@ impl<'r> Statements<'r> {
     /// Decodes a piece, which the byte `next` follows, and strips shell commands. Returns `None` if
     /// the rest is blank.
     fn statement(&mut self, piece: Vec<u8>, next: Option<u8>) -> io::Result<Option<String>> {
-        if self.is_legacy {
-            let text = String::from_utf8(piece).map_err(|_| invalid("the script is not UTF-8"))?;
-            self.count += u64::from(!scan::is_blank(&text));
-            return Ok(scan::first_word(&text).map(|_| text));
-        }
         let decoded = self.decoder.decode(piece, if self.is_argument { Some(b'\n') } else { next });
         let mut text =
             decoded.inspect_err(|error| self.line = self.line_next + error.lines_before)?;

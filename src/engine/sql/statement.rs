@@ -1,8 +1,7 @@
 //! Parses an INSERT, UPDATE or DELETE, standalone or as a step of a trigger, to find the table and
 //! the columns that it writes.
 //!
-//! `revert` uses this to analyse later writes and triggers. It works on tokens, and recognises only
-//! the outline of a statement.
+//! The parser works on tokens, and recognises only the outline of a statement.
 
 use super::assignment::Assignment;
 use super::tokens::{is_any, name_of, split_list, top_level, words};

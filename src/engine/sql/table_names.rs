@@ -1,8 +1,8 @@
 //! Finds where a statement uses a name as a table name, as opposed to a column name.
 //!
-//! `engine::keys` and `engine::locks` use this to redirect statements from one name of their tables
-//! to another, and to notice schema changes that involve those names. The current clause is tracked
-//! by keywords, without a full parser.
+//! The server uses this to redirect statements from one name of its own tables to another, and to
+//! notice schema changes that involve those names. The current clause is tracked by keywords,
+//! without a full parser.
 
 use super::class::statement;
 use super::lexer::{Kind, Token, Tokens};

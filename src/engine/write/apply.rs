@@ -1,54 +1,60 @@
-//! The `Applier`, which runs the SQL of write requests on a SQLite connection.
+//! The `Applier`, which runs the SQL of write requests on a SQLite connection. Start reading at
+//! `apply_next`.
 //!
 //! On the leader, that connection writes to the draft (a copy-on-write overlay whose changed pages
-//! become a Raft entry). It can also write to a standalone database. Each statement commits on its
-//! own, unless its request asks for a transaction. `group_commit` combines requests into one
-//! transaction where clients cannot observe the difference.
+//! become a Raft entry). A commit here therefore changes only the draft, and the client gets no
+//! result before that entry is committed. The connection can also write to a standalone database.
 //!
-//! All requests share the connection, so its state is reset before each request (`start`) and after
-//! it (`clean_up`). A failed statement is an ordinary result, whereas a `Fault` is a failure of
-//! this node.
+//! # When a statement fails
+//!
+//! A failed statement is an ordinary result. What remains of its request depends on where it ran:
+//!
+//! | the statement ran | earlier statements | later statements |
+//! |---|---|---|
+//! | outside a transaction | stay committed | run, unless the client asked to stop |
+//! | with the option `transaction` | are rolled back | do not run |
+//! | after the request's own BEGIN | are rolled back to the BEGIN, and fail too | do not run |
+//!
+//! Requests may share one transaction for speed (see `group_commit`). If any statement fails there,
+//! all of them are rolled back and run again, the failed request alone, so no result changes.
+//!
+//! A `Fault`, such as a full disk, is a failure of this node and never a result. The caller then
+//! discards the draft.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
+use std::io::Read;
 use std::path::Path;
-use std::time::Instant;
+use std::sync::Arc;
 
-use rusqlite::Connection;
-use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ffi};
 
-use super::calls::{ActiveSession, CallResult, SessionCall};
+use super::calls::{ActiveSession, CallEnd, CallResult, SessionCall};
+use super::cleanup::ConnectionCleanup;
 use super::destination::WriteDestination;
+use super::group_commit::{self, GroupOutcome};
 use super::idempotency::IdempotencyKey;
-use super::size_limit::SizeLimit;
-use crate::common::{memory, os};
-use crate::engine::run::authorizer::ConnectionMode;
+use super::runner::{LEFT_OPEN, StatementRunner, fail_last, has_failed};
+use super::script::{self, ScriptRun};
+use crate::common::memory;
 use crate::engine::run::connection::{WriteConnection, WriterSettings};
-use crate::engine::run::counters::CounterOrigins;
+use crate::engine::run::counters::{CounterOrigins, UNSET_COUNTERS};
 use crate::engine::run::effects::RequestEffects;
-use crate::engine::run::execute::{ExecError, Executor, ReturnedRows, RowCounts};
+use crate::engine::run::exec_error::ExecError;
+use crate::engine::run::execute::Executor;
 use crate::engine::run::fault::Fault;
-use crate::engine::run::indirect_tables::IndirectTables;
 use crate::engine::run::instruction_limit::Interrupter;
-use crate::engine::run::outcome::{KeptChanges, Outcome, StatementResult};
-use crate::engine::run::query_log::{HeldLines, StatementTimer};
-use crate::engine::run::rows::RowBuffer;
-use crate::engine::run::schema::{self, SchemaSize};
+use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::engine::run::uncommitted::UncommittedWrites;
 use crate::engine::running::{self, CurrentWork};
-use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::foreign_keys::ForeignKeysTracker;
 use crate::engine::sql::scan;
-use crate::replication::command::record::StatementOutcome;
-use crate::replication::command::{Batch, Stamp, Statement};
+use crate::engine::sql::splitter::Statements;
+use crate::replication::command::{Batch, Stamp};
 use crate::replication::raft::EntryId;
 
-/// A request that changes this many rows is a bulk request, which gets its own log entry. Ordinary
-/// transactions stay below this number.
-pub(super) const BULK_ROWS: u64 = 100;
+const ROLLED_BACK: &str = "rolled back, because a later statement of its transaction has failed";
 
-/// The same threshold for the rows of a single UPDATE or DELETE. It is lower because those
-/// statements are the usual mistakes.
-const BULK_STATEMENT_ROWS: u64 = 5;
+const NOT_RUN: &str = "not run, because an earlier statement has failed in a transaction";
 
 /// One request to run.
 #[derive(Clone, Copy, Debug)]
@@ -125,35 +131,15 @@ pub(super) struct CommittedGroup {
     pub(super) is_bulk: bool,
 }
 
-/// The write connection that runs user SQL.
+/// Runs write requests of all kinds on one connection, each as if it had that connection to itself.
 pub struct Applier {
-    pub(in crate::engine) writer: WriteConnection,
-    pub(super) destination: WriteDestination,
-    interrupter: Interrupter,
+    runner: StatementRunner,
+    cleanup: ConnectionCleanup,
+    session: ActiveSession,
     /// The cluster's foreign key setting.
-    pub(super) foreign_keys: bool,
+    foreign_keys: bool,
     /// A session's foreign key setting, while that is still set on the connection.
-    pub(super) session_foreign_keys: Option<bool>,
-    /// Decides when foreign keys are enforced. Set while a request runs alone.
-    pub(super) keys: Option<RefCell<ForeignKeysTracker>>,
-    /// Set while a request without `transaction` runs alone.
-    pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
-    pub(super) session: ActiveSession,
-    /// What each SQL text of the running request has done, for the record in its log entry.
-    pub(super) effects: RefCell<RequestEffects>,
-    pub(super) indirect_tables: RefCell<IndirectTables>,
-    pub(super) held_lines: HeldLines,
-    /// Bytes of the rows that the request's statements have returned so far.
-    buffered_bytes: Cell<u64>,
-    /// Whether a statement of the request has updated or deleted many rows.
-    has_bulk_change: Cell<bool>,
-    /// The last row id and row count to report to the client, as opposed to those that SQL sees.
-    pub(super) counts: Cell<RowCounts>,
-    pub(super) size_limit: SizeLimit,
-    /// The version of the schema after the last request that may have changed it.
-    schema_version: Option<i32>,
-    /// The size of the schema at that time, if it is limited.
-    schema_size: Option<SchemaSize>,
+    session_foreign_keys: Option<bool>,
 }
 
 impl Applier {
@@ -178,32 +164,20 @@ impl Applier {
         interrupter: Interrupter,
     ) -> Result<Self, Fault> {
         let writer = destination.open(settings, interrupter.clone())?;
-        let size_limit = SizeLimit::new(&writer)?;
-        let mut applier = Self {
-            writer,
-            destination,
-            interrupter,
+        let (draft, recorder) = match &destination {
+            WriteDestination::Draft(files, recorder) => {
+                (Some(Arc::clone(&files.draft)), recorder.clone())
+            }
+            _ => (None, None),
+        };
+        let runner = StatementRunner::new(writer, draft, recorder)?;
+        Ok(Self {
+            cleanup: ConnectionCleanup::new(destination, interrupter, runner.writer())?,
+            runner,
+            session: ActiveSession::default(),
             foreign_keys: settings.foreign_keys,
             session_foreign_keys: None,
-            keys: None,
-            uncommitted: None,
-            session: ActiveSession::default(),
-            effects: RefCell::default(),
-            indirect_tables: RefCell::default(),
-            held_lines: HeldLines::default(),
-            buffered_bytes: Cell::new(0),
-            has_bulk_change: Cell::new(false),
-            counts: Cell::default(),
-            size_limit,
-            schema_version: None,
-            schema_size: None,
-        };
-        // SQL from the log is already committed, so only the leader's draft may refuse a schema for
-        // its size.
-        if matches!(applier.destination, WriteDestination::Draft(..)) {
-            applier.schema_size = Some(applier.measure_schema()?);
-        }
-        Ok(applier)
+        })
     }
 
     /// Runs and commits requests in order. A fault after the first request returns the results so
@@ -227,191 +201,294 @@ impl Applier {
         Ok(done)
     }
 
-    /// Runs the server's own `work` between batches, with the authorizer off. `work` must leave the
-    /// connection in autocommit mode.
-    pub(crate) fn as_trusted<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
-        // Reset the instruction budget. 0 selects the default.
-        self.writer.meter.start(0);
-        self.writer.authorizer.as_trusted(|| work(&self.writer.connection))
+    /// Runs one or more requests from the start of `requests`. `runs_alone` remembers which
+    /// requests have failed to share a transaction.
+    pub(super) fn apply_next(
+        &mut self,
+        requests: &[DraftRequest<'_>],
+        runs_alone: &mut [bool],
+    ) -> Result<CommittedGroup, Fault> {
+        if !self.runner.is_in_transaction() {
+            self.use_foreign_keys(requests[0].foreign_keys())?;
+        }
+        loop {
+            let enforced = self.session_foreign_keys.unwrap_or(self.foreign_keys);
+            let shares = |(request, is_alone): &(&DraftRequest<'_>, &bool)| {
+                !**is_alone
+                    && request.foreign_keys().unwrap_or(self.foreign_keys) == enforced
+                    && group_commit::can_share(**request, &self.writer().authorizer, enforced)
+            };
+            let count = requests.iter().zip(&*runs_alone).take_while(shares).count();
+            if count <= 1 {
+                running::write_for(requests[0].work());
+                let (mut committed, client) = match requests[0] {
+                    DraftRequest::Batch(task, client, _) => {
+                        (self.run_alone(&task, client)?, client)
+                    }
+                    DraftRequest::Keyed(task, key, client, _) => {
+                        (self.run_once(&task, key, client)?, client)
+                    }
+                    DraftRequest::Call(stamp, call, _) => return self.call(call, stamp),
+                };
+                self.complete(client, &mut committed.applied[0])?;
+                return Ok(committed);
+            }
+            self.writer().size_cache(true);
+            self.runner.held_lines().hold();
+            let outcome = self.run_group(&requests[..count]);
+            self.runner.held_lines().release(matches!(outcome, Ok(GroupOutcome::Committed(_))));
+            self.writer().size_cache(false);
+            match outcome? {
+                GroupOutcome::Committed(committed) => return Ok(committed),
+                GroupOutcome::Refused(positions) => runs_alone[positions].fill(true),
+            }
+        }
+    }
+
+    /// Tries to run requests in one transaction. Commits it, or rolls everything back.
+    fn run_group(&mut self, requests: &[DraftRequest<'_>]) -> Result<GroupOutcome, Fault> {
+        let limits = requests.iter().map(|request| request.stamp().database_blocks_max);
+        let limit = limits.filter(|blocks| *blocks > 0).min().unwrap_or(0);
+        if !self.runner.limit_growth(limit)? {
+            // The database is over the limit, so each request's limit depends on those before it.
+            return Ok(GroupOutcome::Refused(0..requests.len()));
+        }
+        let counts = self.runner.counts().get();
+        self.runner.begin()?;
+        self.runner.keep_written();
+        let ended = match group_commit::share(&self.runner, requests, self.foreign_keys) {
+            Ok(done @ GroupOutcome::Committed(_)) if self.runner.commit().is_ok() => {
+                return Ok(done);
+            }
+            Ok(GroupOutcome::Committed(_)) => Ok(GroupOutcome::Refused(0..requests.len())),
+            other => other,
+        };
+        self.runner.rollback()?;
+        self.runner.forget_written();
+        self.runner.counts().set(counts);
+        // The attempt has changed nothing, so other connections need not reload statistics.
+        self.writer().authorizer.analyzed.take();
+        self.clean_up()?;
+        ended
     }
 
     /// Runs one request without sharing a transaction with others, and cleans up the connection
     /// afterwards.
-    pub(super) fn run_alone(
+    fn run_alone(
         &mut self,
         task: &Task<'_>,
         client: Option<ClientOptions>,
     ) -> Result<CommittedGroup, Fault> {
-        self.limit_growth(task.stamp)?;
-        self.start(task.stamp);
-        self.reset_changes()?;
-        self.unset_counters(client);
+        self.runner.start_alone(task.stamp)?;
+        // The counters of a client's request are unset. The server's own SQL starts at 0.
+        if client.is_some() {
+            self.writer().counters.set_origins(UNSET_COUNTERS);
+        }
         let result = if task.batch.transaction {
             self.run_atomically(task.batch)
         } else {
             self.run_separately(task.batch, client.is_some_and(|client| client.stops_on_error))
         };
-        let is_bulk = self.is_bulk();
-        self.writer.counters.set_origins(CounterOrigins::default());
-        self.rollback()?;
-        // A failed ALTER or CREATE INDEX may have changed the planner's row counts.
+        let is_bulk = self.runner.is_bulk();
+        self.writer().counters.set_origins(CounterOrigins::default());
+        self.runner.rollback()?;
         if result.iter().flatten().any(has_failed) {
-            self.schema_version = None;
+            self.cleanup.note_failure();
         }
         self.clean_up()?;
-        let outcomes = result?;
-        let applied = vec![Applied { outcomes, foreign_keys: self.foreign_keys }];
-        let effects = vec![self.effects.get_mut().finish()];
-        Ok(CommittedGroup { applied, effects, called: Vec::new(), is_bulk })
+        let committed = self.committed(result?, self.runner.effects().borrow_mut().finish());
+        Ok(CommittedGroup { is_bulk, ..committed })
     }
 
-    /// Whether the request has changed the schema or many rows so far.
-    pub(super) fn is_bulk(&self) -> bool {
-        self.has_bulk_change.get()
-            || self.writer.authorizer.schema_changed.get()
-            || self.writer.counters.total(&self.writer.connection) >= BULK_ROWS
-    }
-
-    /// Protects the pages written so far from a later `forget_written`.
-    pub(super) fn keep_written(&self) {
-        if let WriteDestination::Draft(files, _) = &self.destination {
-            os::lock(&files.draft).keep();
+    /// Runs all statements of a request in one transaction, which ends at the first failure.
+    fn run_atomically(&self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
+        let runner = &self.runner;
+        runner.begin()?;
+        runner.writer().authorizer.in_request_transaction.set(true);
+        let keys = RefCell::new(ForeignKeysTracker::for_transaction(self.foreign_keys));
+        let mut outcomes = Vec::with_capacity(batch.statements.len());
+        for text in &batch.statements {
+            outcomes.push(runner.outcome(batch, text, None, |run, rows| {
+                Executor { keys: Some(&keys), ..*run }.execute_into(text, rows)
+            }));
+            if !matches!(outcomes.last(), Some(Ok(outcome)) if !has_failed(outcome)) {
+                break;
+            }
         }
+        runner.writer().authorizer.in_request_transaction.set(false);
+        runner.enforce_foreign_keys(self.foreign_keys)?;
+        let outcomes: Result<Vec<Outcome>, ExecError> = outcomes.into_iter().collect();
+        let mut outcomes = outcomes.map_err(ExecError::into_fault)?;
+        runner.commit_unless_failed(&mut outcomes)?;
+        Ok(outcomes)
     }
 
-    /// Discards the draft's pages written since `keep_written`. Rolling back a request leaves its
-    /// data in free pages, and that data must not reach the log entry.
-    pub(super) fn forget_written(&self) {
-        if let WriteDestination::Draft(files, _) = &self.destination {
-            os::lock(&files.draft).forget_written();
+    /// Runs a request without `transaction`. The caller rolls back what it leaves open.
+    fn run_separately(&self, batch: &Batch, stops_on_error: bool) -> Result<Vec<Outcome>, Fault> {
+        let uncommitted = RefCell::default();
+        let outcomes = self.run_texts(batch, stops_on_error, &uncommitted);
+        self.runner.enforce_foreign_keys(self.foreign_keys)?;
+        let mut outcomes = outcomes?;
+        if self.runner.is_in_transaction() {
+            fail_last(&mut outcomes, LEFT_OPEN);
+            uncommitted.into_inner().fail(&mut outcomes, LEFT_OPEN);
         }
+        Ok(outcomes)
     }
 
-    /// Runs one statement and times it. In a shared transaction, `shared` is its instruction limit.
-    pub(super) fn outcome(
+    /// A failure inside the request's own transaction ends the request, because the rest may rely
+    /// on the lost writes, for example by deleting rows that they had copied.
+    fn run_texts(
         &self,
         batch: &Batch,
-        statement: &Statement,
-        shared: Option<u64>,
-    ) -> Result<Outcome, ExecError> {
-        let _timer = StatementTimer::start(statement, Some(&self.held_lines));
-        let (started, is_enclosed) = (Instant::now(), shared.is_some());
-        let total = self.writer.connection.total_changes();
-        let rows = if batch.returns_rows { ReturnedRows::All } else { ReturnedRows::Returning };
-        let run = Executor {
-            qualify_columns: batch.qualify_columns,
-            // Recompile statements whose authorization depends on the authorizer's state.
-            keep_compiled: is_enclosed || !scan::must_run_alone(&statement.sql),
-            before_each: &|| self.writer.meter.start(shared.unwrap_or(batch.instructions_max)),
-            effects: Some(&self.effects),
-            ..self.executor(rows, is_enclosed)
-        };
-        self.writer.authorizer.take_code();
-        let mut buffer = RowBuffer::after(self.buffered_bytes.get());
-        let result = match run.execute_with_own_counts(statement, &mut buffer) {
-            Ok(result) => {
-                self.buffered_bytes.set(buffer.bytes);
-                result.map_rows(|()| buffer.into_rows())
+        stops_on_error: bool,
+        uncommitted: &RefCell<UncommittedWrites>,
+    ) -> Result<Vec<Outcome>, Fault> {
+        let keys = RefCell::new(ForeignKeysTracker::for_request(self.foreign_keys));
+        let texts = &batch.statements;
+        let mut outcomes = Vec::with_capacity(texts.len());
+        for (position, text) in texts.iter().enumerate() {
+            uncommitted.borrow_mut().begin_text(position);
+            let was_open = self.runner.is_in_transaction();
+            let outcome = self.runner.outcome(batch, text, None, |run, rows| {
+                Executor { keys: Some(&keys), uncommitted: Some(uncommitted), ..*run }
+                    .execute_into(text, rows)
+            });
+            outcomes.push(outcome.map_err(ExecError::into_fault)?);
+            // The failure may have prevented the text's own BEGIN, or have ended its transaction.
+            let ends_request = has_failed(&outcomes[position])
+                && (stops_on_error || was_open || scan::has_begin(&text.sql));
+            if ends_request {
+                self.runner.rollback()?;
+                if !stops_on_error {
+                    uncommitted.borrow().fail(&mut outcomes, ROLLED_BACK);
+                    let result = StatementResult::Failed(NOT_RUN.to_owned());
+                    outcomes.resize(texts.len(), Outcome::new(result, None));
+                }
+                break;
             }
-            Err(ExecError::Failed(message)) => StatementResult::Failed(message),
-            Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
-                let reads = batch.returns_rows
-                    && StatementClass::from_sql(&statement.sql) == StatementClass::Query;
-                let message = if reads { "query timeout" } else { "execute timeout" };
-                StatementResult::Failed(message.to_owned())
-            }
-            Err(stop @ ExecError::Interrupted) => return Err(ExecError::Fault(stop.into_fault())),
-            Err(stop @ (ExecError::TransactionLost(_) | ExecError::Fault(_))) => return Err(stop),
-        };
-        self.note_rows(&statement.sql, total);
-        let mut outcome = Outcome::new(result, Some(started.elapsed().as_secs_f64()));
-        outcome.kept = self.kept_changes();
-        self.end_text(statement, !has_failed(&outcome));
-        memory::keep(outcome.bytes()).map_err(|short| ExecError::Fault(Fault::short_of(short)))?;
-        Ok(outcome)
-    }
-
-    /// Returns what the statement that has just failed has committed. In a transaction, that is
-    /// nothing, because a failure rolls back the transaction of a request.
-    fn kept_changes(&self) -> Option<KeptChanges> {
-        let failure = self.effects.borrow().noted_failure()?;
-        (!self.is_in_transaction()).then(|| match failure {
-            StatementOutcome::PartlyFailed => KeptChanges::Rows(self.writer.connection.changes()),
-            _ => KeptChanges::Unknown,
-        })
-    }
-
-    /// Records the end of one SQL text of the request, for the log entry's record of outcomes.
-    pub(super) fn end_text(&self, statement: &Statement, has_succeeded: bool) {
-        let mut effects = self.effects.borrow_mut();
-        if !has_succeeded && !self.is_in_transaction() {
-            effects.roll_back();
         }
-        if let Some(tables) = self.indirect_tables.borrow_mut().take() {
-            effects.note_indirect_writes(tables);
-        }
-        effects.end_text(statement, has_succeeded);
+        Ok(outcomes)
     }
 
-    /// Records whether the statement was a bulk change. `total` is the connection's
-    /// `total_changes()` before the statement.
-    pub(super) fn note_rows(&self, sql: &str, total: u64) {
-        let connection = &self.writer.connection;
-        let rows = connection.changes().min(connection.total_changes() - total);
-        if rows >= BULK_STATEMENT_ROWS && StatementClass::from_sql(sql) != StatementClass::Insert {
-            self.has_bulk_change.set(true);
-        }
-    }
-
-    /// Returns an executor on the write connection. `is_enclosed` is whether its SQL runs inside a
-    /// transaction that the server owns.
-    pub(super) fn executor(&self, rows: ReturnedRows, is_enclosed: bool) -> Executor<'_> {
-        Executor {
-            connection: &self.writer.connection,
-            authorizer: &self.writer.authorizer,
-            counters: &self.writer.counters,
-            access: ConnectionMode::Write,
-            rows,
-            is_enclosed,
-            qualify_columns: false,
-            is_exact: false,
-            keep_compiled: false,
-            may_write_shadows: false,
-            counts: &self.counts,
-            before_each: &|| (),
-            recorder: self.destination.recorder(),
-            effects: None,
-            indirect_tables: Some(&self.indirect_tables),
-            keys: self.keys.as_ref(),
-            uncommitted: self.uncommitted.as_ref(),
-            held_lines: Some(&self.held_lines),
-        }
-    }
-
-    /// Resets the connection's per-request state.
-    pub(super) fn start(&self, stamp: Stamp) {
-        self.buffered_bytes.set(0);
-        self.has_bulk_change.set(false);
-        self.effects.borrow_mut().start();
-        self.indirect_tables.borrow_mut().take();
-        self.writer.vfs.set_time(stamp.unix_milliseconds);
-        self.writer.generator.seed(stamp.seed);
-        self.writer.counters.start(&self.writer.connection, CounterOrigins::default());
-        if let WriteDestination::Draft(files, _) = &self.destination
-            && let Some(version) = &self.writer.connection.data_version
+    /// Completes a request that ran alone: applies its change of the setting `fk`, and gives each
+    /// failure a result code.
+    fn complete(
+        &mut self,
+        client: Option<ClientOptions>,
+        applied: &mut Applied,
+    ) -> Result<(), Fault> {
+        let Some(client) = client else { return Ok(()) };
+        // A repeated request with an idempotency key has no outcomes.
+        if let Some(is_on) = client.new_foreign_keys
+            && applied.outcomes.last().is_some_and(|outcome| !has_failed(outcome))
         {
-            version.set(os::lock(&files.draft).data_version());
+            self.runner.enforce_foreign_keys(is_on)?;
+            (self.foreign_keys, applied.foreign_keys) = (is_on, is_on);
         }
+        for outcome in applied.outcomes.iter_mut().filter(|outcome| has_failed(outcome)) {
+            // A failed statement without its own error code was rolled back or not run.
+            outcome.code.get_or_insert(ffi::SQLITE_ABORT);
+        }
+        Ok(())
     }
 
-    /// Resets `changes()` to 0.
-    fn reset_changes(&mut self) -> Result<(), Fault> {
-        // Only a row-changing statement sets the count. This one cannot touch a user table.
-        let sql = "DELETE FROM sqlite_dbpage WHERE 0";
-        let reset = self.as_trusted(|connection| connection.prepare_cached(sql)?.execute([]));
-        // With `auto_vacuum`, that commit may move pages. They stay moved if the request fails.
-        self.keep_written();
-        reset.map(drop).map_err(|error| Fault::from_sqlite(&error))
+    /// Runs a request unless its idempotency key is already stored. If the key cannot be stored,
+    /// this returns a fault, which discards the draft and with it the request's changes.
+    fn run_once(
+        &mut self,
+        task: &Task<'_>,
+        key: &IdempotencyKey,
+        client: Option<ClientOptions>,
+    ) -> Result<CommittedGroup, Fault> {
+        let now = task.stamp.unix_milliseconds / 1000;
+        self.runner.start(task.stamp);
+        if !self.runner.as_trusted(|connection| key.admits(connection, now))? {
+            return Ok(self.committed(Vec::new(), None));
+        }
+        let committed = self.run_alone(task, client)?;
+        let answer = key.answer(&committed.applied[0].outcomes)?;
+        let refusal = key.store(&mut self.runner, now, &answer)?;
+        self.clean_up()?;
+        refusal.map_or(Ok(committed), |reason| Err(key.refuse(reason)))
+    }
+
+    /// Runs a session's call. It is included in a log entry only if it commits, or if it contains a
+    /// whole transaction.
+    fn call(&mut self, call: &SessionCall, stamp: Stamp) -> Result<CommittedGroup, Fault> {
+        let mut result = self.session.run(&mut self.runner, call, stamp)?;
+        let is_bulk = self.runner.is_bulk();
+        if result.end != CallEnd::Open {
+            self.session.leave(&self.runner, &mut result)?;
+            self.session_foreign_keys = Some(result.context.foreign_keys);
+            self.clean_up()?;
+        }
+        if matches!(result.end, CallEnd::RolledBack | CallEnd::Aborted) && !call.continues {
+            self.runner.forget_written();
+        }
+        let is_logged = match result.end {
+            CallEnd::Committed => true,
+            CallEnd::Open => false,
+            CallEnd::RolledBack | CallEnd::Aborted | CallEnd::Stale => !call.continues,
+        };
+        let logged = if is_logged {
+            self.committed(Vec::new(), self.runner.effects().borrow_mut().finish())
+        } else {
+            CommittedGroup::default()
+        };
+        Ok(CommittedGroup { called: vec![result], is_bulk, ..logged })
+    }
+
+    /// Runs a script atomically, then undoes its settings and temporary objects. Returns the first
+    /// error, or the result of the last statement that changed rows.
+    ///
+    /// # Errors
+    /// A local fault, including a failure to read the script. The script is rolled back, unless
+    /// only the cleanup after its commit failed.
+    pub fn apply_script(&mut self, stamp: Stamp, sql: &mut dyn Read) -> Result<Outcome, Fault> {
+        let outcome = self.apply_script_without_cleanup(stamp, Statements::new(sql));
+        let cleaned = self.clean_up_within(memory::shares().loaded_schema_bytes_max());
+        outcome.and_then(|outcome| cleaned.map(|()| outcome))
+    }
+
+    /// Like `apply_script`, but leaves the connection unfit for another request.
+    pub(in crate::engine) fn apply_script_without_cleanup(
+        &mut self,
+        stamp: Stamp,
+        statements: Statements<'_>,
+    ) -> Result<Outcome, Fault> {
+        self.use_foreign_keys(None)?;
+        let run = ScriptRun::new(stamp, statements, self.foreign_keys);
+        script::outcome(&mut self.runner, stamp, self.foreign_keys, |runner| run.finish(runner))
+    }
+
+    /// The results for the log entry of the script that has just had this outcome.
+    pub(super) fn committed_script(&self, outcome: Outcome) -> CommittedGroup {
+        self.committed(vec![outcome], self.runner.script_effects())
+    }
+
+    fn committed(
+        &self,
+        outcomes: Vec<Outcome>,
+        effects: Option<Box<RequestEffects>>,
+    ) -> CommittedGroup {
+        let applied = vec![Applied { outcomes, foreign_keys: self.foreign_keys }];
+        CommittedGroup { applied, effects: vec![effects], ..CommittedGroup::default() }
+    }
+
+    /// Runs the server's own `work` between batches, with the authorizer off. `work` must leave the
+    /// connection in autocommit mode.
+    pub(crate) fn as_trusted<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
+        self.runner.as_trusted(work)
+    }
+
+    /// Whether a session's transaction is open.
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.runner.is_in_transaction()
+    }
+
+    pub(in crate::engine) fn writer(&self) -> &WriteConnection {
+        self.runner.writer()
     }
 
     /// Undoes changes to the connection's state after a script or a request that ran alone.
@@ -420,133 +497,23 @@ impl Applier {
     }
 
     /// Like `clean_up`, and fails if the schema has grown beyond this size.
-    pub(super) fn clean_up_within(&mut self, schema_bytes_max: u64) -> Result<(), Fault> {
-        self.writer.meter.start(0);
-        let connection = &self.writer.connection;
-        let error = |error| Fault::from_sqlite(&error);
-        self.end_dump().map_err(error)?;
-        if self.writer.authorizer.deferred.take() {
-            // Run this only when needed, because it makes SQLite recompile all statements.
-            connection.execute_batch("PRAGMA defer_foreign_keys=OFF").map_err(error)?;
-        }
-        self.writer.authorizer.take_pragmas();
-        // In release 0.1.0, a pragma changed the setting of the cluster.
-        if self.writer.authorizer.is_legacy() {
-            self.foreign_keys =
-                connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
-        }
-        if self.writer.authorizer.analyzed.take() && !self.writer.authorizer.is_legacy() {
-            self.raise_schema_version().map_err(error)?;
-        }
-        let has_new_schema = self.writer.authorizer.schema_changed.get();
-        if self.writer.authorizer.session_state.get() {
-            let settings = WriterSettings { foreign_keys: self.foreign_keys };
-            let writer = self.destination.open(settings, self.interrupter.clone())?;
-            writer.authorizer.inherit(&self.writer.authorizer);
-            let locks = &self.writer.connection.locks;
-            writer.connection.locks.inherit(&writer.connection, locks).map_err(error)?;
-            (self.writer, self.session_foreign_keys) = (writer, None);
-            self.learn_page_size()?;
-        } else if self.writer.authorizer.schema_changed.take() {
-            self.load_new_schema().map_err(error)?;
-        }
-        if has_new_schema && let Some(before) = self.schema_size {
-            let size = self.measure_schema()?;
-            size.admit(before, schema_bytes_max)?;
-            self.schema_size = Some(size);
+    fn clean_up_within(&mut self, schema_bytes_max: u64) -> Result<(), Fault> {
+        let settings = WriterSettings { foreign_keys: self.foreign_keys };
+        if self.cleanup.run(&mut self.runner, settings, schema_bytes_max)? {
+            self.session_foreign_keys = None;
         }
         Ok(())
-    }
-
-    fn measure_schema(&self) -> Result<SchemaSize, Fault> {
-        let WriteConnection { connection, authorizer, .. } = &self.writer;
-        authorizer
-            .as_trusted(|| SchemaSize::measure(connection))
-            .map_err(|error| Fault::from_sqlite(&error))
-    }
-
-    /// Reloads a changed schema, because the connection that changed a schema would otherwise plan
-    /// queries differently from a connection that loads it.
-    fn load_new_schema(&mut self) -> rusqlite::Result<()> {
-        let WriteConnection { connection, authorizer, .. } = &self.writer;
-        let version = Some(authorizer.as_trusted(|| schema::version(connection))?);
-        if std::mem::replace(&mut self.schema_version, version) != version
-            && !authorizer.is_legacy()
-        {
-            authorizer.forget_schema(connection)?;
-        }
-        authorizer.refresh_schema(connection)
-    }
-
-    /// Makes all connections load the schema again, and with it the query planner's statistics.
-    pub(super) fn raise_schema_version(&mut self) -> rusqlite::Result<()> {
-        self.as_trusted(|connection| {
-            let next = schema::next_version(connection)?;
-            connection.pragma_update(Some("main"), "schema_version", next)
-        })
-    }
-
-    /// Reads the page size again, and forgets which size limit is set on the connection.
-    pub(super) fn learn_page_size(&mut self) -> Result<(), Fault> {
-        self.size_limit = SizeLimit::new(&self.writer)?;
-        Ok(())
-    }
-
-    /// Sets how large the request with this stamp may make the database.
-    pub(super) fn limit_growth(&mut self, stamp: Stamp) -> Result<(), Fault> {
-        self.size_limit.limit(&self.writer, stamp.database_blocks_max).map(drop)
     }
 
     /// Applies a session's foreign key setting to the connection, or the cluster's for `None`. The
     /// setting stays until a different one is needed, because each change makes SQLite recompile
     /// all statements.
-    pub(super) fn use_foreign_keys(&mut self, session_setting: Option<bool>) -> Result<(), Fault> {
+    fn use_foreign_keys(&mut self, session_setting: Option<bool>) -> Result<(), Fault> {
         let previous = std::mem::replace(&mut self.session_foreign_keys, session_setting);
         let wanted = session_setting.unwrap_or(self.foreign_keys);
         if previous.unwrap_or(self.foreign_keys) == wanted {
             return Ok(());
         }
-        self.enforce_foreign_keys(wanted)
+        self.runner.enforce_foreign_keys(wanted)
     }
-
-    pub(super) fn is_in_transaction(&self) -> bool {
-        !self.writer.connection.is_autocommit()
-    }
-
-    /// Turns foreign key enforcement on or off, even inside a transaction.
-    pub(super) fn enforce_foreign_keys(&self, on: bool) -> Result<(), Fault> {
-        let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-        let set = self.writer.connection.set_db_config(config, on);
-        set.map(drop).map_err(|error| Fault::from_sqlite(&error))
-    }
-
-    pub(super) fn begin(&self) -> Result<(), Fault> {
-        self.executor(ReturnedRows::All, true).forget_dropped_parents();
-        self.control("BEGIN IMMEDIATE").map_err(|error| Fault::from_sqlite(&error))
-    }
-
-    pub(super) fn commit(&self) -> rusqlite::Result<()> {
-        let before_each = &|| self.writer.meter.start(0);
-        Executor { before_each, ..self.executor(ReturnedRows::All, true) }
-            .check_dropped_parents()?;
-        self.control("COMMIT")
-    }
-
-    /// Rolls back the transaction, unless SQLite has already ended it.
-    pub(super) fn rollback(&self) -> Result<(), Fault> {
-        if self.writer.connection.is_autocommit() {
-            return Ok(());
-        }
-        self.effects.borrow_mut().roll_back();
-        self.control("ROLLBACK").map_err(|error| Fault::from_sqlite(&error))
-    }
-
-    fn control(&self, sql: &str) -> rusqlite::Result<()> {
-        self.writer.meter.start(0);
-        self.writer.connection.prepare_cached(sql)?.execute([]).map(drop)
-    }
-}
-
-pub(super) fn has_failed(outcome: &Outcome) -> bool {
-    matches!(outcome.result, StatementResult::Failed(_))
 }

@@ -12,15 +12,16 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use rusqlite::TransactionState;
 use rusqlite::config::DbConfig;
+use rusqlite::{Connection, TransactionState};
 use serde_json::json;
 
-use super::apply::{Applied, Applier, CommittedGroup};
+use super::runner::StatementRunner;
 use super::summary::RequestSummary;
 use crate::common::memory;
 use crate::engine::run::connection::{WriteConnection, without_foreign_keys};
-use crate::engine::run::execute::{ExecError, Executor, ReturnedRows};
+use crate::engine::run::exec_error::ExecError;
+use crate::engine::run::execute::{Executor, ReturnedRows};
 use crate::engine::run::fault::Fault;
 use crate::engine::run::instruction_limit::IsGone;
 use crate::engine::run::query_log;
@@ -77,7 +78,7 @@ pub(crate) enum CallEnd {
     Stale,
 }
 
-/// The applier's state for the session that it is serving.
+/// Runs a session's steps on the write connection, and records them for the log entry.
 #[derive(Default)]
 pub(super) struct ActiveSession {
     /// The statements for the log entry, as an unterminated JSON array. Reads are omitted.
@@ -105,6 +106,23 @@ impl SessionCall {
             [step] if step.class().is_write() && is_plain && is_alone => Some(step),
             _ => None,
         }
+    }
+
+    /// Runs the call's only write in a shared transaction. Returns `None` if it must run alone.
+    pub(super) fn run_shared(
+        &self,
+        runner: &StatementRunner,
+        limit: u64,
+    ) -> Result<Option<CallResult>, Fault> {
+        let (mut result, mut session) =
+            (self.empty_result(CallEnd::Committed), ActiveSession::default());
+        let done = session.run_step(runner, &self.rest()[0], limit, &mut result)?;
+        if !done.has_succeeded() {
+            return Ok(None);
+        }
+        memory::keep(result.results.bytes - self.results.bytes).map_err(Fault::short_of)?;
+        (result.done, result.recorded) = (vec![done], session.into_recorded());
+        Ok(Some(result))
     }
 
     /// The instruction limit of a step. A read gets the lower of the read limit and the call's
@@ -156,24 +174,25 @@ impl SessionCall {
     }
 }
 
-impl Applier {
-    /// Runs a call. It is included in a log entry only if it commits, or if it contains a whole
-    /// transaction.
-    pub(super) fn call(
+impl ActiveSession {
+    /// Runs the steps of a call. Unless its transaction stays open, `leave` must follow.
+    pub(super) fn run(
         &mut self,
+        runner: &mut StatementRunner,
         call: &SessionCall,
         stamp: Stamp,
-    ) -> Result<CommittedGroup, Fault> {
+    ) -> Result<CallResult, Fault> {
         let mut result = call.empty_result(CallEnd::Open);
-        if call.continues != self.is_in_transaction() {
+        if call.continues != runner.is_in_transaction() {
             return Err(Fault::stopped("the draft belongs to another transaction"));
         }
-        let entered = if call.continues { Ok(()) } else { self.enter(call, stamp) };
-        self.writer.vfs.set_time(stamp.unix_milliseconds);
+        let entered = if call.continues { Ok(()) } else { self.enter(runner, call, stamp) };
+        runner.writer().vfs.set_time(stamp.unix_milliseconds);
         match entered {
-            Ok(()) => self.run_steps(call, &mut result)?,
+            Ok(()) => self.run_steps(runner, call, &mut result)?,
             Err(ExecError::Failed(message)) => {
-                let failure = StepError::from_sqlite(self.writer.authorizer.take_code(), message);
+                let failure =
+                    StepError::from_sqlite(runner.writer().authorizer.take_code(), message);
                 result.done.push(SessionStepResult::Failed(failure));
                 result.end =
                     if call.opening.is_empty() { CallEnd::Committed } else { CallEnd::Aborted };
@@ -182,73 +201,49 @@ impl Applier {
         }
         let kept = result.results.bytes - call.results.bytes;
         memory::keep(kept).map_err(Fault::short_of)?;
-        let is_bulk = self.is_bulk();
-        if result.end != CallEnd::Open {
-            self.leave(&mut result)?;
-        }
-        if matches!(result.end, CallEnd::RolledBack | CallEnd::Aborted) && !call.continues {
-            self.forget_written();
-        }
-        let is_logged = match result.end {
-            CallEnd::Committed => true,
-            CallEnd::Open => false,
-            CallEnd::RolledBack | CallEnd::Aborted | CallEnd::Stale => !call.continues,
-        };
-        let mut committed =
-            CommittedGroup { called: vec![result], is_bulk, ..CommittedGroup::default() };
-        if is_logged {
-            committed.applied =
-                vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
-            committed.effects = vec![self.effects.get_mut().finish()];
-        }
-        Ok(committed)
-    }
-
-    /// Runs a call's only write in a shared transaction. Returns `None` if it must run alone.
-    pub(super) fn shared_call(
-        &mut self,
-        call: &SessionCall,
-        limit: u64,
-    ) -> Result<Option<CallResult>, Fault> {
-        let mut result = call.empty_result(CallEnd::Committed);
-        self.session = ActiveSession::default();
-        let done = self.run_step(&call.rest()[0], limit, &mut result)?;
-        if !done.has_succeeded() {
-            return Ok(None);
-        }
-        memory::keep(result.results.bytes - call.results.bytes).map_err(Fault::short_of)?;
-        (result.done, result.recorded) =
-            (vec![done], std::mem::take(&mut self.session).into_recorded());
-        Ok(Some(result))
+        Ok(result)
     }
 
     /// Puts the session's state on the connection.
-    fn enter(&mut self, call: &SessionCall, stamp: Stamp) -> Result<(), ExecError> {
-        self.limit_growth(stamp).map_err(ExecError::Fault)?;
-        self.start(stamp);
-        self.session = ActiveSession::default();
+    fn enter(
+        &mut self,
+        runner: &mut StatementRunner,
+        call: &SessionCall,
+        stamp: Stamp,
+    ) -> Result<(), ExecError> {
+        runner.limit_growth(stamp.database_blocks_max).map_err(ExecError::Fault)?;
+        runner.start(stamp);
+        *self = Self::default();
         if let Some(temporary) = &call.context.temporary {
-            self.writer.authorizer.session_state.set(true);
-            self.writer.meter.start(0);
-            let WriteConnection { connection, authorizer, .. } = &mut self.writer;
+            runner.writer().authorizer.session_state.set(true);
+            runner.writer().meter.start(0);
+            let WriteConnection { connection, authorizer, .. } = runner.writer_mut();
             let put = authorizer.as_trusted(|| temporary.copy_to(connection.exclusively()));
             put.map_err(|error| ExecError::Fault(Fault::from_sqlite(&error)))?;
         }
-        self.executor(ReturnedRows::All, false).set_pragmas(&call.context)?;
+        call.context.set_pragmas(&runner.executor(ReturnedRows::All, false))?;
         for sql in &call.opening {
             let statement = Statement::plain(sql);
-            Executor { effects: Some(&self.effects), ..self.executor(ReturnedRows::All, false) }
-                .execute(&statement)?;
-            self.end_text(&statement, true);
-            self.session.note(&statement, Some(0));
+            Executor {
+                effects: Some(runner.effects()),
+                ..runner.executor(ReturnedRows::All, false)
+            }
+            .execute(&statement)?;
+            runner.end_text(&statement, true);
+            self.note(&statement, Some(0));
         }
         Ok(())
     }
 
-    fn run_steps(&mut self, call: &SessionCall, result: &mut CallResult) -> Result<(), Fault> {
+    fn run_steps(
+        &mut self,
+        runner: &StatementRunner,
+        call: &SessionCall,
+        result: &mut CallResult,
+    ) -> Result<(), Fault> {
         let (mut succeeded, mut has_run) = (call.succeeded.clone(), false);
         for step in call.rest() {
-            let was_open = self.is_in_transaction();
+            let was_open = runner.is_in_transaction();
             let is_due = step.is_due(&succeeded, !was_open);
             if is_due
                 && has_run
@@ -260,9 +255,12 @@ impl Applier {
                 // Stop if the client disconnects, because it would neither receive the rows nor
                 // commit, and other writes must not wait for it.
                 let is_for_client = was_open || step.class().may_read();
-                self.writer.meter.watch_client(is_for_client.then(|| Arc::clone(&call.is_gone)));
-                let done = self.run_step(step, call.limit_of(step), result);
-                self.writer.meter.watch_client(None);
+                runner
+                    .writer()
+                    .meter
+                    .watch_client(is_for_client.then(|| Arc::clone(&call.is_gone)));
+                let done = self.run_step(runner, step, call.limit_of(step), result);
+                runner.writer().meter.watch_client(None);
                 done?
             } else {
                 SessionStepResult::Skipped
@@ -270,7 +268,7 @@ impl Applier {
             has_run |= is_due;
             succeeded.push(done.has_succeeded());
             let end = match &done {
-                _ if !was_open || self.is_in_transaction() => None,
+                _ if !was_open || runner.is_in_transaction() => None,
                 SessionStepResult::Failed(failure) if !failure.is_constraint() => {
                     Some(CallEnd::Aborted)
                 }
@@ -283,40 +281,41 @@ impl Applier {
                 return Ok(());
             }
         }
-        result.end = if self.is_in_transaction() { CallEnd::Open } else { CallEnd::Committed };
+        result.end = if runner.is_in_transaction() { CallEnd::Open } else { CallEnd::Committed };
         Ok(())
     }
 
     pub(super) fn run_step(
         &mut self,
+        runner: &StatementRunner,
         step: &SessionStep,
         limit: u64,
         result: &mut CallResult,
     ) -> Result<SessionStepResult, Fault> {
         if step.kind == StepAction::RunInserts {
-            return self.run_inserts(&step.statement.sql, limit, result);
+            return self.run_inserts(runner, &step.statement.sql, limit, result);
         }
         if let StepAction::RunMany(_, count) = step.kind {
-            return self.run_many((step, count), limit, result);
+            return self.run_many(runner, (step, count), limit, result);
         }
-        if !self.is_in_transaction() {
-            self.session.is_read_only = step.class() == StatementClass::BeginToRead;
-        } else if self.session.is_read_only && step.class().is_write() {
+        if !runner.is_in_transaction() {
+            self.is_read_only = step.class() == StatementClass::BeginToRead;
+        } else if self.is_read_only && step.class().is_write() {
             return Ok(SessionStepResult::Failed(StepError::read_only()));
         }
-        let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
+        let (sql, total) = (&step.statement.sql, runner.writer().connection.total_changes());
         let class = step.class();
         let skips_keys = result.context.suspends_foreign_keys(class);
         let run = Executor {
             keep_compiled: class.is_control() || !scan::must_run_alone(sql),
             is_exact: true,
-            before_each: &|| self.writer.meter.start(limit),
-            effects: Some(&self.effects),
-            ..self.executor(ReturnedRows::All, false)
+            before_each: &|| runner.writer().meter.start(limit),
+            effects: Some(runner.effects()),
+            ..runner.executor(ReturnedRows::All, false)
         };
-        run.note_suspended_keys(skips_keys);
+        runner.note_suspended_keys(skips_keys);
         let CallResult { context, results, .. } = result;
-        let mut perform = || run.perform(step, context, results, None);
+        let mut perform = || context.perform(&run, step, results, None);
         let done = if skips_keys {
             without_foreign_keys(run.connection, perform)
                 .map_err(|error| Fault::from_sqlite(&error))?
@@ -328,74 +327,58 @@ impl Applier {
                 SessionStepResult::Failed(context.explain(step, failure))
             }
             Ok(done) => done,
-            Err(stop) => SessionStepResult::Failed(self.step_error(stop)?),
+            Err(stop) => SessionStepResult::Failed(step_error(runner.writer(), stop)?),
         };
         // The leading keywords do not reveal every write, because a pragma or a function may write
         // too.
-        if self.session.is_read_only && self.has_written() {
-            return self.rollback().map(|()| SessionStepResult::Failed(StepError::read_only()));
+        if self.is_read_only && has_written(run.connection) {
+            return runner.rollback().map(|()| SessionStepResult::Failed(StepError::read_only()));
         }
-        self.note_rows(sql, total);
-        let has_changed = self.writer.connection.total_changes() != total;
+        runner.note_rows(sql, total);
+        let has_changed = runner.writer().connection.total_changes() != total;
         let is_read = class.may_read() && !has_changed && !class.is_pragma();
         if !is_read && class != StatementClass::Blank {
             let rows =
                 if let SessionStepResult::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
-            self.session.note(&step.statement, rows);
-            self.end_text(&step.statement, rows.is_some());
+            self.note(&step.statement, rows);
+            runner.end_text(&step.statement, rows.is_some());
         } else {
-            self.effects.get_mut().skip_text();
+            runner.effects().borrow_mut().skip_text();
         }
         Ok(done)
     }
 
     /// Whether the log entry or the query log needs the SQL and the values of each statement.
-    pub(super) fn records_each_statement(&self) -> bool {
-        self.session.summary.is_none() || query_log::sender().is_some() || !self.is_in_transaction()
+    pub(super) fn records_each_statement(&self, runner: &StatementRunner) -> bool {
+        self.summary.is_none() || query_log::sender().is_some() || !runner.is_in_transaction()
     }
 
-    pub(super) fn step_error(&self, stop: ExecError) -> Result<StepError, Fault> {
-        match stop {
-            ExecError::Failed(message) => {
-                Ok(StepError::from_sqlite(self.writer.authorizer.take_code(), message))
-            }
-            ExecError::Interrupted if self.writer.meter.take_exceeded() => {
-                Ok(StepError::new("SQLITE_INTERRUPT", "execute timeout"))
-            }
-            stop => Err(stop.into_fault()),
-        }
-    }
-
-    fn has_written(&self) -> bool {
-        self.writer.connection.transaction_state(None::<&str>) == Ok(TransactionState::Write)
-    }
-
-    /// Takes the session's state off the connection.
-    fn leave(&mut self, result: &mut CallResult) -> Result<(), Fault> {
-        self.rollback()?;
+    /// Takes the session's state off the connection, which then needs the usual cleanup.
+    pub(super) fn leave(
+        &mut self,
+        runner: &StatementRunner,
+        result: &mut CallResult,
+    ) -> Result<(), Fault> {
+        runner.rollback()?;
         let (context, fault) = (&mut result.context, |error| Fault::from_sqlite(&error));
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-        context.foreign_keys = self.writer.connection.db_config(config).map_err(fault)?;
-        self.session_foreign_keys = Some(context.foreign_keys);
+        context.foreign_keys = runner.writer().connection.db_config(config).map_err(fault)?;
         if context.pragmas.contains_key(DEFER) {
-            let query = |connection: &rusqlite::Connection| {
+            let query = |connection: &Connection| {
                 connection.pragma_query_value(None, DEFER, |row| row.get::<_, bool>(0))
             };
-            let is_deferred = self.as_trusted(query).map_err(fault)?;
+            let is_deferred = runner.as_trusted(query).map_err(fault)?;
             context.pragmas.retain(|name, _| name != DEFER || is_deferred);
         }
-        if self.writer.authorizer.session_state.get() {
-            context.temporary = self.as_trusted(TempDatabase::copy_from).map_err(fault)?;
+        if runner.writer().authorizer.session_state.get() {
+            context.temporary = runner.as_trusted(TempDatabase::copy_from).map_err(fault)?;
         }
-        let session = std::mem::take(&mut self.session);
-        result.recorded =
-            if result.end == CallEnd::Committed { session } else { ActiveSession::default() }
-                .into_recorded();
-        self.clean_up()
+        let session = std::mem::take(self);
+        result.recorded = if result.end == CallEnd::Committed { session } else { Self::default() }
+            .into_recorded();
+        Ok(())
     }
-}
 
-impl ActiveSession {
     /// Records a statement for the log entry, or only in the summary if the record is full. `rows`
     /// is `None` if the statement failed.
     fn note(&mut self, statement: &Statement, rows: Option<u64>) {
@@ -429,6 +412,23 @@ impl ActiveSession {
         payload.extend(self.summary.iter().flat_map(RequestSummary::encode));
         RecordedRequest { payload, outcomes: self.outcomes }
     }
+}
+
+/// Converts the error of a step, unless it is a fault.
+pub(super) fn step_error(writer: &WriteConnection, stop: ExecError) -> Result<StepError, Fault> {
+    match stop {
+        ExecError::Failed(message) => {
+            Ok(StepError::from_sqlite(writer.authorizer.take_code(), message))
+        }
+        ExecError::Interrupted if writer.meter.take_exceeded() => {
+            Ok(StepError::new("SQLITE_INTERRUPT", "execute timeout"))
+        }
+        stop => Err(stop.into_fault()),
+    }
+}
+
+fn has_written(connection: &Connection) -> bool {
+    connection.transaction_state(None::<&str>) == Ok(TransactionState::Write)
 }
 
 /// Statements in rqlite's JSON request format, truncated at the length that a log entry keeps.

@@ -26,11 +26,13 @@ use crate::common::os::fs::File;
 use crate::engine::cache::{PageSlots, WriteBackCache};
 use crate::engine::capture::{ChangeRecorder, Wanted};
 use crate::engine::files::mark::AppliedState;
+use crate::engine::keys::gathering::has_user_tables;
 use crate::engine::run::connection::{WriterSettings, writer_bytes};
 use crate::engine::run::effects::RequestEffects;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::run::meanwhile;
+use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::replication::command::Stamp;
 
 /// Maximum number of requests that share a transaction in the draft.
@@ -61,6 +63,41 @@ pub struct DraftBase<'b> {
     pub(in crate::engine) interrupter: &'b Interrupter,
 }
 
+impl DraftBase<'_> {
+    /// Creates an empty draft of the database.
+    pub(in crate::engine) fn new_draft(self, spills: SpillCounter) -> draft::DraftFiles {
+        let chain = ChainChecksum(self.state.chain.unwrap_or_default());
+        let draft = Arc::new(Mutex::new(Draft::new(self.cache.clone(), self.folder, chain)));
+        draft::DraftFiles { draft, folder: self.folder.to_owned(), spills }
+    }
+
+    /// The settings for a new draft's connection.
+    pub(in crate::engine) fn settings(self) -> WriterSettings {
+        WriterSettings { foreign_keys: self.state.settings.foreign_keys }
+    }
+
+    /// Ends a batch of `draft` and encodes its changes. Also returns its chain checksums and
+    /// whether any page changed. After an error, the draft must be dropped.
+    pub(in crate::engine) fn take_changes(
+        self,
+        draft: &Mutex<Draft>,
+        spills: &SpillCounter,
+        part: DraftPart,
+    ) -> Result<(SpooledFile, ChainStep, bool), Fault> {
+        let mut changes = spills.file(self.folder);
+        let prepared = self.slots.map_or_default(|slots| {
+            let capacity = self.cached_pages_max.saturating_sub(self.cache.version().cached());
+            PreparedPages::new(slots, capacity)
+        });
+        let taken = match part {
+            DraftPart::Kept => os::lock(draft).take_kept(&mut changes, prepared),
+            DraftPart::All => os::lock(draft).take(&mut changes, prepared),
+        };
+        let (step, has_changes) = taken.map_err(|error| Fault::unwritable(&error))?;
+        Ok((changes, step, has_changes))
+    }
+}
+
 /// Runs requests in the draft, and yields the entries that hold their changed pages.
 #[derive(Default)]
 pub struct Drafter {
@@ -76,7 +113,8 @@ pub struct Drafter {
 pub(in crate::engine) struct OpenDraft {
     applier: Applier,
     draft: Arc<Mutex<Draft>>,
-    spills: SpillCounter,
+    /// Set if change data capture is on.
+    recorder: Option<Arc<ChangeRecorder>>,
 }
 
 /// Which of the draft's changes go into an entry.
@@ -163,7 +201,7 @@ impl Drafter {
     /// Like `draft`, but returns up to two entries, and the results of the session calls.
     ///
     /// With `isolates_bulk`, a request that changes the schema or many rows gets its own entry, so
-    /// that it can be reverted alone. A session call gets no entry if its transaction stays open,
+    /// that the log shows it by itself. A session call gets no entry if its transaction stays open,
     /// or if it has rolled back the work of earlier calls. No further request runs after any of
     /// these.
     pub(crate) fn draft_entries(
@@ -198,7 +236,7 @@ impl Drafter {
         let owed = os::lock(&self.open(base)?.draft).written_memory();
         memory::charge(owed).map_err(Fault::short_of)?;
         let (mut kept, mut called) = (CommittedGroup::default(), Vec::new());
-        let began = self.open(base)?.applier.writer.meter.periods();
+        let began = self.open(base)?.applier.writer().meter.periods();
         let mut runs_alone = vec![false; requests.len()];
         while kept.applied.len() < requests.len() {
             let next =
@@ -218,7 +256,7 @@ impl Drafter {
             let open = self.open(base)?;
             let is_full = open.keep() > memory::scaled(ENTRY_FULL_BYTES) as u64;
             // The requests queued behind a long one may have timed out meanwhile.
-            if is_full || open.applier.writer.meter.is_long_since(began) {
+            if is_full || open.applier.writer().meter.is_long_since(began) {
                 break;
             }
         }
@@ -246,18 +284,16 @@ impl Drafter {
         let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
         let job = MemoryJob::for_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
         self.draft_alone(base, job, pause, |applier, _| {
-            let outcome = applier
-                .script_refusal(existing)?
-                .map_or_else(|| applier.apply_script(stamp, &mut file), Ok)?;
-            let foreign_keys = applier.foreign_keys;
-            let applied = vec![Applied { outcomes: vec![outcome], foreign_keys }];
-            // The history shows a script as one text, without outcomes.
-            let mut effects = RequestEffects::default();
-            if let Some(tables) = applier.indirect_tables.borrow_mut().take() {
-                effects.note_indirect_writes(tables);
-            }
-            let effects = vec![effects.finish()];
-            Ok(CommittedGroup { applied, effects, ..CommittedGroup::default() })
+            let is_refused = existing == ExistingTables::Refuse
+                && applier
+                    .as_trusted(has_user_tables)
+                    .map_err(|error| Fault::from_sqlite(&error))?;
+            let outcome = if is_refused {
+                Outcome::new(StatementResult::Failed(HAS_TABLES.to_owned()), None)
+            } else {
+                applier.apply_script(stamp, &mut file)?
+            };
+            Ok(applier.committed_script(outcome))
         })
     }
 
@@ -325,13 +361,14 @@ impl Drafter {
         part: DraftPart,
     ) -> Result<Drafted, Fault> {
         let open = self.take_open(base)?;
-        let (mut changes, step, has_changes) = open.take_changes(base, part)?;
+        let (mut changes, step, has_changes) =
+            base.take_changes(open.draft(), &self.spills, part)?;
         let (applied_bytes, grown_bytes) = os::lock(&open.draft).space_needed();
         let take = |recorder: &ChangeRecorder| match part {
             DraftPart::Kept => recorder.take_kept(&mut changes),
             DraftPart::All => recorder.take(&mut changes),
         };
-        let taken = open.applier.destination.recorder().map(take).transpose();
+        let taken = open.recorder.as_deref().map(take).transpose();
         let event_bytes = taken.map_err(|error| Fault::unwritable(&error))?;
         self.open = Some(open).filter(|open| !os::lock(&open.draft).is_resized());
         Ok(Drafted {
@@ -362,12 +399,14 @@ impl Drafter {
         if let Some(open) = self.open.take() {
             return Ok(open);
         }
-        OpenDraft::new(base, self.spills.clone(), |files| {
-            let wanted = self.capture_options.clone();
-            let recorder =
-                wanted.map(|wanted| ChangeRecorder::new(wanted, &files.folder, &files.spills));
-            WriteDestination::Draft(files, recorder)
-        })
+        let files = base.new_draft(self.spills.clone());
+        let wanted = self.capture_options.clone();
+        let recorder =
+            wanted.map(|wanted| ChangeRecorder::new(wanted, &files.folder, &files.spills));
+        let draft = Arc::clone(&files.draft);
+        let destination = WriteDestination::Draft(files, recorder.clone());
+        let applier = Applier::at(destination, base.settings(), base.interrupter.clone())?;
+        Ok(OpenDraft { applier, draft, recorder })
     }
 
     /// Removes and returns the pages of `step` in the form that the cache needs, if the draft has
@@ -378,7 +417,7 @@ impl Drafter {
 
     /// Records that the database has applied `step`. Discards a draft that did not expect it.
     pub(in crate::engine) fn note_applied(&mut self, step: ChainStep) {
-        self.open.take_if(|open| !open.note_applied(step));
+        self.open.take_if(|open| !os::lock(&open.draft).note_applied(step));
     }
 
     /// Whether there is a draft, which may be ahead of the database.
@@ -428,21 +467,6 @@ impl Drafter {
 }
 
 impl OpenDraft {
-    /// Creates an empty draft on `base`. `destination` decides what kind of connection it gets.
-    pub(in crate::engine) fn new(
-        base: DraftBase<'_>,
-        spills: SpillCounter,
-        destination: impl FnOnce(draft::DraftFiles) -> WriteDestination,
-    ) -> Result<Self, Fault> {
-        let chain = ChainChecksum(base.state.chain.unwrap_or_default());
-        let draft = Arc::new(Mutex::new(Draft::new(base.cache.clone(), base.folder, chain)));
-        let folder = base.folder.to_owned();
-        let files = draft::DraftFiles { draft: Arc::clone(&draft), folder, spills: spills.clone() };
-        let settings = WriterSettings { foreign_keys: base.state.settings.foreign_keys };
-        let applier = Applier::at(destination(files), settings, base.interrupter.clone())?;
-        Ok(Self { applier, draft, spills })
-    }
-
     pub(in crate::engine) fn applier(&mut self) -> &mut Applier {
         &mut self.applier
     }
@@ -454,7 +478,7 @@ impl OpenDraft {
     /// Adds the latest requests to the kept part of the entry. Returns the size of the entry's
     /// pages so far.
     fn keep(&self) -> u64 {
-        if let Some(recorder) = self.applier.destination.recorder() {
+        if let Some(recorder) = &self.recorder {
             recorder.keep();
         }
         let mut draft = os::lock(&self.draft);
@@ -462,30 +486,8 @@ impl OpenDraft {
         draft.written_bytes()
     }
 
-    /// Ends a batch and encodes its changes. Also returns its chain checksums and whether any page
-    /// changed. After an error, the draft must be dropped.
-    pub(in crate::engine) fn take_changes(
-        &self,
-        base: DraftBase<'_>,
-        part: DraftPart,
-    ) -> Result<(SpooledFile, ChainStep, bool), Fault> {
-        let mut changes = self.spills.file(base.folder);
-        let prepared = base.slots.map_or_default(|slots| {
-            let capacity = base.cached_pages_max.saturating_sub(base.cache.version().cached());
-            PreparedPages::new(slots, capacity)
-        });
-        let taken = match part {
-            DraftPart::Kept => os::lock(&self.draft).take_kept(&mut changes, prepared),
-            DraftPart::All => os::lock(&self.draft).take(&mut changes, prepared),
-        };
-        let (step, has_changes) = taken.map_err(|error| Fault::unwritable(&error))?;
-        Ok((changes, step, has_changes))
-    }
-
-    /// Records that the database has applied `step`. Returns false if the draft must be dropped,
-    /// because that is not its oldest pending step.
-    pub(in crate::engine) fn note_applied(&self, step: ChainStep) -> bool {
-        os::lock(&self.draft).note_applied(step)
+    pub(super) fn draft(&self) -> &Mutex<Draft> {
+        &self.draft
     }
 
     fn is_evicted(&self) -> bool {

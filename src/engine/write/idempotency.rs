@@ -19,9 +19,10 @@ use base64::engine::general_purpose::STANDARD;
 use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Applied, Applier, ClientOptions, CommittedGroup, Task};
+use super::runner::StatementRunner;
 use crate::common::os;
 use crate::engine::keys::{self, gathering};
+use crate::engine::run::connection::WriteConnection;
 use crate::engine::run::fault::{self, Fault, FaultKind};
 use crate::engine::run::outcome::{KeptChanges, Outcome, Rows, StatementResult};
 use crate::replication::command::Value;
@@ -127,100 +128,61 @@ enum StoredValue {
     },
 }
 
-impl Applier {
-    /// Runs a request unless its key is already stored. If the key cannot be stored, this returns a
-    /// fault, which discards the draft and with it the request's changes.
-    pub(super) fn run_once(
-        &mut self,
-        task: &Task<'_>,
-        key: &IdempotencyKey,
-        client: Option<ClientOptions>,
-    ) -> Result<CommittedGroup, Fault> {
-        let now = task.stamp.unix_milliseconds / 1000;
-        self.start(task.stamp);
-        let skip_reason =
-            self.as_trusted(|connection| find(connection, key, now)).or_else(bad_table)?;
+/// A request's outcomes, encoded for the table.
+pub(super) struct StoredAnswer {
+    results: String,
+    codes: Option<String>,
+}
+
+impl IdempotencyKey {
+    /// Looks up the key, and sets `skip_reason`. Returns whether the request must run.
+    pub(super) fn admits(&self, connection: &Connection, now: i64) -> Result<bool, Fault> {
+        let skip_reason = find(connection, self, now).or_else(bad_table)?;
         let is_new = skip_reason.is_none();
-        *os::lock(&key.skip_reason) = skip_reason;
-        if !is_new {
-            let applied = vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
-            return Ok(CommittedGroup {
-                applied,
-                effects: vec![None],
-                ..CommittedGroup::default()
-            });
-        }
-        let committed = self.run_alone(task, client)?;
-        let outcomes = committed.applied.iter().flat_map(|applied| &applied.outcomes);
-        let codes = encode_codes(outcomes.clone());
-        let skip_reason = match encode(outcomes) {
-            Some(answer) => self.store_key(key, now, &answer, codes.as_deref())?,
-            None => Some(SkipReason::AnswerTooLarge),
-        };
-        let Some(skip_reason) = skip_reason else { return Ok(committed) };
-        *os::lock(&key.skip_reason) = Some(skip_reason);
-        Err(Fault::new(FaultKind::Unavailable, "its key cannot be kept".to_owned()))
+        *os::lock(&self.skip_reason) = skip_reason;
+        Ok(is_new)
     }
 
-    fn store_key(
-        &mut self,
-        key: &IdempotencyKey,
+    /// Encodes the request's outcomes, or refuses the request if they are too large.
+    pub(super) fn answer(&self, outcomes: &[Outcome]) -> Result<StoredAnswer, Fault> {
+        let codes = encode_codes(outcomes.iter());
+        let results =
+            encode(outcomes.iter()).ok_or_else(|| self.refuse(SkipReason::AnswerTooLarge))?;
+        Ok(StoredAnswer { results, codes })
+    }
+
+    /// Stores the key in a transaction of its own. Returns the reason if that is impossible.
+    pub(super) fn store(
+        &self,
+        runner: &mut StatementRunner,
         now: i64,
-        answer: &str,
-        codes: Option<&str>,
+        answer: &StoredAnswer,
     ) -> Result<Option<SkipReason>, Fault> {
         // A key may grow the database beyond its size limit, because a DELETE with a key could
         // otherwise fail.
-        self.size_limit.limit(&self.writer, 0)?;
-        self.begin()?;
-        let connection = &self.writer.connection;
-        let codes = codes.map(|codes| (codes_key(key), codes));
+        runner.limit_growth(0)?;
+        runner.begin()?;
+        let WriteConnection { connection, authorizer, .. } = runner.writer();
+        let codes = answer.codes.as_ref().map(|codes| (codes_key(self), codes));
         let keep = || {
-            let table = self.gather_keys(keys::HIDDEN)?;
-            for (name, text) in codes.into_iter().chain([(key.name.clone(), answer)]) {
+            let table = gathering::gather(connection, authorizer, keys::HIDDEN)?;
+            for (name, text) in codes.into_iter().chain([(self.name.clone(), &answer.results)]) {
                 let slots = i64::try_from(text.len().div_ceil(SLOT_BYTES)).unwrap_or(SLOTS_MAX);
                 let old = (EXPIRED_PER_INSERT.max(slots), now - AGE_SECONDS, SLOTS_KEPT);
                 prepare(connection, FORGET, table)?.execute(old)?;
-                let row = (slots, &key.user, name, now, key.request, text);
+                let row = (slots, &self.user, name, now, self.request, text.as_str());
                 prepare(connection, INSERT, table)?.execute(row)?;
             }
-            self.commit()
+            runner.commit()
         };
         let skip_reason = keep().map(|()| None).or_else(bad_table)?;
-        self.rollback()?;
-        self.clean_up().map(|()| skip_reason)
+        runner.rollback().map(|()| skip_reason)
     }
 
-    /// Moves the keys back to the plain table name after a dump was loaded, if they had that name
-    /// before.
-    pub(super) fn end_dump(&self) -> rusqlite::Result<()> {
-        let connection = &self.writer.connection;
-        if connection.dump.take().has_taken_plain_name && !keys::tables(connection)?.is_empty() {
-            self.gather_keys(keys::PLAIN)?;
-        }
-        Ok(())
-    }
-
-    /// Moves all keys into one table, which is created if necessary, and returns its name. That is
-    /// `wanted`, unless a user's schema object depends on the plain name.
-    pub(super) fn gather_keys(&self, wanted: &'static str) -> rusqlite::Result<&'static str> {
-        gathering::gather(&self.writer.connection, &self.writer.authorizer, wanted)
-    }
-
-    /// Deletes all keys if the database has no user tables, so that a load into an empty database
-    /// resets the keys together with the data.
-    pub(super) fn forget_keys_if_empty(&self) -> rusqlite::Result<()> {
-        let connection = &self.writer.connection;
-        if gathering::has_user_tables(connection)? {
-            Ok(())
-        } else {
-            gathering::forget_all(connection)
-        }
-    }
-
-    /// The current name of the key table, if there is one.
-    pub(super) fn key_table(&self) -> rusqlite::Result<Option<&'static str>> {
-        Ok(keys::tables(&self.writer.connection)?.first().copied())
+    /// Notes why the key cannot be stored, and returns the fault that discards its request.
+    pub(super) fn refuse(&self, reason: SkipReason) -> Fault {
+        *os::lock(&self.skip_reason) = Some(reason);
+        Fault::new(FaultKind::Unavailable, "its key cannot be kept".to_owned())
     }
 }
 

@@ -6,9 +6,10 @@
 
 use std::time::Instant;
 
-use super::apply::Applier;
-use super::calls::CallResult;
-use crate::engine::run::execute::{ExecError, Executor, ReturnedRows};
+use super::calls::{ActiveSession, CallResult, step_error};
+use super::runner::StatementRunner;
+use crate::engine::run::exec_error::ExecError;
+use crate::engine::run::execute::{Executor, ReturnedRows};
 use crate::engine::run::fault::Fault;
 use crate::engine::run::literals::InsertedRows;
 use crate::engine::session::{
@@ -22,9 +23,10 @@ use crate::replication::command::Statement;
 /// The most SQL text whose values are copied at a time. The memory budget does not count that copy.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
-impl Applier {
+impl ActiveSession {
     pub(super) fn run_inserts(
         &mut self,
+        runner: &StatementRunner,
         mut rest: &str,
         limit: u64,
         result: &mut CallResult,
@@ -43,17 +45,17 @@ impl Applier {
                     "the field inserts takes only INSERTs",
                 ));
             }
-            match self.run_step(&step, limit, result)? {
+            match self.run_step(runner, &step, limit, result)? {
                 SessionStepResult::Failed(failure) => break Some(failure),
                 SessionStepResult::Ran(ran) => progress.add(&[ran.rows_changed]),
                 SessionStepResult::Skipped | SessionStepResult::Described(_) => {}
             }
             let (inserted, stop) =
-                self.run_similar(&step.statement, following, limit, &mut result.context);
+                self.run_similar(runner, &step.statement, following, limit, &mut result.context);
             progress.add(&inserted.counts);
             if let Some(stop) = stop {
-                self.end_text(&step.statement, false);
-                break Some(self.step_error(stop)?);
+                runner.end_text(&step.statement, false);
+                break Some(step_error(runner.writer(), stop)?);
             }
             rest = &following[inserted.bytes..];
         };
@@ -66,25 +68,26 @@ impl Applier {
     /// and the error that stopped the run, if any.
     fn run_similar(
         &mut self,
+        runner: &StatementRunner,
         done: &Statement,
         text: &str,
         limit: u64,
         context: &mut SessionContext,
     ) -> (InsertedRows, Option<ExecError>) {
         let mut inserted = InsertedRows::default();
-        if self.records_each_statement() {
+        if self.records_each_statement(runner) {
             return (inserted, None);
         }
         let run = Executor {
             keep_compiled: !scan::must_run_alone(&done.sql),
-            before_each: &|| self.writer.meter.start(limit),
-            ..self.executor(ReturnedRows::All, false)
+            before_each: &|| runner.writer().meter.start(limit),
+            ..runner.executor(ReturnedRows::All, false)
         };
         let ahead = &text.as_bytes()[..text.len().min(AHEAD_BYTES_MAX)];
-        let ran = run.with_counters(StatementClass::Insert, context, &mut |run| {
+        let ran = context.with_counters(&run, StatementClass::Insert, &mut |run| {
             run.rows_like(done, ahead, &mut inserted)
         });
-        self.session.note_like(&done.sql, &inserted.counts, ran.is_err());
+        self.note_like(&done.sql, &inserted.counts, ran.is_err());
         (inserted, ran.err())
     }
 }

@@ -7,10 +7,11 @@
 
 use std::time::Instant;
 
-use super::apply::Applier;
-use super::calls::CallResult;
+use super::calls::{ActiveSession, CallResult, step_error};
+use super::runner::StatementRunner;
 use crate::engine::run::counters::CounterOrigins;
-use crate::engine::run::execute::{ExecError, Executor, ReturnedRows};
+use crate::engine::run::exec_error::ExecError;
+use crate::engine::run::execute::{Executor, ReturnedRows};
 use crate::engine::run::fault::Fault;
 use crate::engine::session::{
     SessionContext, SessionStep, SessionStepResult, StepAction, StepProgress,
@@ -19,10 +20,11 @@ use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::scan;
 use crate::replication::command::{Parameters, Statement, Value};
 
-impl Applier {
+impl ActiveSession {
     /// Runs a step of the kind [`StepAction::RunMany`].
     pub(super) fn run_many(
         &mut self,
+        runner: &StatementRunner,
         (step, count): (&SessionStep, usize),
         limit: u64,
         result: &mut CallResult,
@@ -41,16 +43,17 @@ impl Applier {
         let failure = loop {
             let Some(values) = sets.next() else { break None };
             single.statement.parameters = Parameters::Positional(values.to_vec());
-            match self.run_step(&single, limit, result)? {
+            match self.run_step(runner, &single, limit, result)? {
                 SessionStepResult::Failed(failure) => break Some(failure),
                 SessionStepResult::Ran(ran) => progress.add(&[ran.rows_changed]),
                 SessionStepResult::Skipped | SessionStepResult::Described(_) => {}
             }
-            let (counts, stop) = self.run_again(&single, &mut sets, limit, &mut result.context);
+            let (counts, stop) =
+                self.run_again(runner, &single, &mut sets, limit, &mut result.context);
             progress.add(&counts);
             if let Some(stop) = stop {
-                self.end_text(&single.statement, false);
-                break Some(self.step_error(stop)?);
+                runner.end_text(&single.statement, false);
+                break Some(step_error(runner.writer(), stop)?);
             }
         };
         progress.last_insert_id =
@@ -62,6 +65,7 @@ impl Applier {
     /// Returns how many rows each successful run has changed, and the error that ended them.
     fn run_again(
         &mut self,
+        runner: &StatementRunner,
         done: &SessionStep,
         sets: &mut dyn Iterator<Item = &[Value]>,
         limit: u64,
@@ -70,24 +74,25 @@ impl Applier {
         let (sql, class, mut counts) = (done.statement.sql.as_str(), done.class(), Vec::new());
         // Only an ordinary step reports that a statement has read an unknown counter.
         let knows_counters = context.counter_origins == CounterOrigins::default();
-        if self.records_each_statement() || !knows_counters || scan::must_run_alone(sql) {
+        if self.records_each_statement(runner) || !knows_counters || scan::must_run_alone(sql) {
             return (counts, None);
         }
         let run = Executor {
             is_exact: true,
-            before_each: &|| self.writer.meter.start(limit),
-            effects: Some(&self.effects),
-            ..self.executor(ReturnedRows::All, false)
+            before_each: &|| runner.writer().meter.start(limit),
+            effects: Some(runner.effects()),
+            ..runner.executor(ReturnedRows::All, false)
         };
-        let ran = run.with_counters(class, context, &mut |run| {
+        let ran = context.with_counters(&run, class, &mut |run| {
             let mut total = run.connection.total_changes();
             run.repeat((sql, class), sets, &mut |rows| {
                 counts.push(rows);
-                self.note_rows(sql, std::mem::replace(&mut total, run.connection.total_changes()));
-                self.end_text(&done.statement, true);
+                runner
+                    .note_rows(sql, std::mem::replace(&mut total, run.connection.total_changes()));
+                runner.end_text(&done.statement, true);
             })
         });
-        self.session.note_like(sql, &counts, ran.is_err());
+        self.note_like(sql, &counts, ran.is_err());
         (counts, ran.err())
     }
 }

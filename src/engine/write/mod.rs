@@ -4,12 +4,24 @@
 //! readers cannot see. The changed pages are encoded (`changes`) and become a Raft entry. Once the
 //! entry is committed, every node applies it (`engine::state_machine`), either to the write-back
 //! cache (`caching`) or directly to SQLite's WAL (`base`).
+//!
+//! `apply` chooses how each request runs, and uses these parts:
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `runner`, `size_limit` | statements and transactions on the write connection |
+//! | `destination`, `cleanup` | open that connection, and restore it after a request |
+//! | `group_commit` | several requests in one transaction |
+//! | `calls`, `inserts`, `many` | the steps of a session |
+//! | `script` | a loaded script, such as a dump |
+//! | `idempotency` | the keys that make a repeated request run only once |
 
 pub mod apply;
 pub(super) mod base;
 pub(super) mod caching;
 pub(crate) mod calls;
 pub(crate) mod changes;
+mod cleanup;
 pub(super) mod destination;
 pub(crate) mod draft;
 pub mod drafting;
@@ -24,9 +36,9 @@ mod page_writer;
 pub(crate) mod patched_file;
 pub(super) mod prepared;
 pub(crate) mod redact;
-mod script;
+pub(super) mod runner;
+pub(super) mod script;
 pub(super) mod size_limit;
-mod statements;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use super::apply::{Applier, DraftRequest, Task};
 use super::base::{BaseDatabase, StepChanges};
 use super::calls::{CallEnd, SessionCall};
 use super::changes::{ChainChecksum, ChangeEncoder, PAGE_COUNT, without_counters};
-use super::draft::ChainStep;
+use super::draft::{ChainStep, SpillCounter};
 use super::drafting::{DraftPart, Drafter};
 use crate::engine::check::rehearse;
 use crate::engine::export::snapshot::Limits;
@@ -60,7 +60,8 @@ impl Database {
         let open = self.drafter.open(base).unwrap();
         let outcome =
             open.applier().apply_script(Stamp::default(), &mut script.as_bytes()).unwrap();
-        let (changes, step, _) = open.take_changes(base, DraftPart::All).unwrap();
+        let (changes, step, _) =
+            base.take_changes(open.draft(), &SpillCounter::default(), DraftPart::All).unwrap();
         let changed = StepChanges { changes: &mut changes.reader(), step, change: None };
         self.machine.write_steps(&mut [changed]).unwrap();
         self.drafter.note_applied(step);

@@ -7,7 +7,7 @@
 use super::options::{ConflictPolicy, ImportCommand};
 use super::table::{Column, Table};
 use crate::client::output::insert_head;
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The SQL before and after the values of a row, for one list of columns.
 #[derive(Default)]

@@ -14,7 +14,8 @@ use crate::client::session::Session;
 use crate::client::sql::catalog;
 use crate::client::sql::level::ReadLevelOptions;
 use crate::common::util::sql_cause::SqlCause;
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The identifier of the primary key in `Column::keys`.
 const PRIMARY: &str = "primary";

@@ -10,8 +10,8 @@ use super::values::{ShownValue, sql_name, with_columns};
 use super::words::{check_no_options, expected, take_flag};
 use crate::client::failure::{Failure, Status};
 use crate::engine::export::dump::literal::literal_of;
-use crate::engine::export::dump::{terminated, terminator};
 use crate::engine::sql::raw_bytes::definition_text;
+use crate::engine::sql::schema_sql::{terminated, terminator};
 
 /// The line length up to which `sqlite3` lists names side by side.
 const LINE_BYTES: usize = 80;

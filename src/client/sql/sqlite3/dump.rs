@@ -13,8 +13,8 @@ use crate::client::failure::Failure;
 use crate::client::output::Printer;
 use crate::client::sql::followed_tables;
 use crate::client::terminal;
-use crate::engine::export::dump::literal::{literal_of, quote_name};
-use crate::engine::export::dump::quote;
+use crate::engine::export::dump::literal::literal_of;
+use crate::engine::sql::schema_sql::{quote, quote_name};
 
 const SCHEMA_VERSION: &str = "SELECT * FROM pragma_schema_version";
 

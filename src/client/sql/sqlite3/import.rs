@@ -19,7 +19,8 @@ use crate::client::sender::InputStatement;
 use crate::client::sender::results::StatementReply;
 use crate::client::sql::record_limit::COLUMNS_MAX;
 use crate::common::os::fs::File;
-use crate::engine::export::dump::literal::{self, quote_name};
+use crate::engine::export::dump::literal;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The approximate size of the SQL in one request. The server holds that SQL and a result for each
 /// row in memory.

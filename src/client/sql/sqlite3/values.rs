@@ -7,8 +7,9 @@ use serde_json::value::RawValue;
 
 use super::reals::{self, LONG_DIGITS, SHORT_DIGITS};
 use crate::client::output::CellValue;
-use crate::engine::export::dump::literal::{self, quote_name};
+use crate::engine::export::dump::literal;
 use crate::engine::run::raw::is_keyword;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The range in which `sqlite3` writes a whole-numbered real with all its digits, which is the
 /// range of a 64-bit integer.

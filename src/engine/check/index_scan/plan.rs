@@ -15,10 +15,10 @@ use super::Unverified;
 use crate::engine::check::definitions::{
     IndexDefinition, IndexPart, ROW_ID, TableColumn, TableDefinition,
 };
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::files::header::TextEncoding;
 use crate::engine::run::extensions;
 use crate::engine::sql::lexer::{Kind, Tokens};
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The indexes of a database.
 #[derive(Default)]

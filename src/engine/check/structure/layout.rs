@@ -16,8 +16,8 @@ use crate::engine::check::definitions::{IndexDefinition, IndexPart, ROW_ID, Tabl
 use crate::engine::check::error::LoadError;
 use crate::engine::check::inventory::Element;
 use crate::engine::check::untrusted::CheckCancellation;
-use crate::engine::export::dump::lossy;
 use crate::engine::files::header::DatabaseHeader;
+use crate::engine::sql::column::lossy;
 use crate::engine::sql::scan;
 
 /// Parts of SQLite's messages about a limit that another build may have raised.

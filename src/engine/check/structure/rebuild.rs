@@ -15,7 +15,7 @@ use crate::engine::check::definitions::TableDefinition;
 use crate::engine::check::error::LoadError;
 use crate::engine::check::integrity;
 use crate::engine::check::untrusted::CheckCancellation;
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// Rebuilds the broken indexes of `report`, and checks the file again. Returns whether there were
 /// any. Changes nothing unless all of them are portable.

@@ -11,8 +11,9 @@ use rusqlite::{Connection, params_from_iter};
 use super::layout::RowFields;
 use crate::engine::check::definitions::TableDefinition;
 use crate::engine::check::integrity;
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
 use crate::engine::run::{extensions, fault};
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The value of `hidden` in `PRAGMA table_xinfo` for a stored generated column.
 const STORED_COLUMN: u8 = 3;

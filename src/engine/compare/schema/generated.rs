@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use rusqlite::Result;
 
 use super::{FileSchema, SchemaObject};
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::lexer::{Token, non_blank};
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::tokens::name_of;
 
 impl FileSchema {

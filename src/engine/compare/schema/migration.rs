@@ -12,7 +12,7 @@ use rusqlite::Result;
 
 use super::table::TableInfo;
 use super::{FileSchema, SchemaObject};
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// How many rows must have changed in a column before it counts as replaced. A single changed row
 /// is an ordinary update.

@@ -26,10 +26,10 @@ use rusqlite::{Connection, OptionalExtension as _, Result};
 
 use crate::engine::compare::changed_rows::RowFilter;
 use crate::engine::compare::exact_text::ExactText;
-use crate::engine::export::dump::literal::quote_name;
-use crate::engine::export::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::engine::sql::lexer::{Kind, Tokens};
 use crate::engine::sql::scan;
+use crate::engine::sql::schema_sql::quote_name;
+use crate::engine::sql::virtual_module::{RowStorage, ShadowTables, VirtualModule};
 
 pub(crate) use migration::TableMigration;
 pub(crate) use row_pairs::RowPairs;

@@ -9,7 +9,7 @@ use super::row_pairs::RowPairs;
 use super::{FileSchema, SchemaObject};
 use crate::engine::compare::changed_rows::RowFilter;
 use crate::engine::compare::exact_text::ExactText;
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
 pub(super) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];

@@ -51,11 +51,6 @@ pub fn push_name(out: &mut Vec<u8>, name: &str) {
     push_quoted(out, name.as_bytes(), b'"');
 }
 
-/// Returns a name in double quotes.
-pub fn quote_name(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 pub(crate) fn push_integer(out: &mut Vec<u8>, number: i64) {
     let mut digits = [0; 20];
     let mut at = digits.len();

@@ -19,14 +19,10 @@
 //! of odd length. A name that is not UTF-8 is an error. Such bytes in a default become an
 //! equivalent expression, and in comments, types and the messages of `RAISE` they become U+FFFD.
 
-mod column;
 mod internal_tables;
 pub mod literal;
-mod loose;
-mod module;
 mod plan;
 mod rows;
-mod schema_sql;
 mod table_copy;
 
 use std::io::{self, Write as _};
@@ -40,13 +36,8 @@ use super::compress;
 use super::pipe::{Pipe, PipeSink, chunk_bytes};
 use super::snapshot::Snapshot;
 use crate::common::memory::{MemoryJob, MemoryTimeout};
+use crate::engine::sql::schema_sql::{quote, terminated, with_writable_schema};
 
-pub(in crate::engine) use column::lossy;
-pub(in crate::engine) use loose::LoosenedTable;
-pub(crate) use module::ShadowTables;
-pub(crate) use module::{RowStorage, VirtualModule};
-pub(in crate::engine) use schema_sql::with_writable_schema;
-pub(crate) use schema_sql::{quote, terminated, terminator};
 pub(crate) use table_copy::TableCopy;
 
 /// The version of the dump format. Increment it whenever the output changes, because the scrub (the

@@ -11,15 +11,16 @@ use std::io;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 
-use super::column::{DumpColumn, lossy};
-use super::literal::{push_value, quote_name};
-use super::module::{RowStorage, ShadowTables, VirtualModule};
+use super::literal::push_value;
 use super::rows::InsertFormat;
 use super::{Selection, table_error};
 use crate::engine::keys;
+use crate::engine::sql::column::{DumpColumn, lossy};
 use crate::engine::sql::lexer::Tokens;
 use crate::engine::sql::raw_bytes::definition_text;
 use crate::engine::sql::scan;
+use crate::engine::sql::schema_sql::quote_name;
+use crate::engine::sql::virtual_module::{RowStorage, ShadowTables, VirtualModule};
 
 /// The settings of FTS5 that SQLite 3.40 accepts.
 const FTS5_SETTINGS: &[&str] =

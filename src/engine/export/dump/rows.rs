@@ -8,13 +8,14 @@ use std::io;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::column::{DumpColumn, StorageRule, has_option};
-use super::literal::{is_plain, lost_in_utf16, push_doubled, push_encoded, push_value, quote_name};
-use super::loose;
+use super::literal::{is_plain, lost_in_utf16, push_doubled, push_encoded, push_value};
 use super::plan::DumpObject;
 use super::{DumpWriter, table_error};
 use crate::common::util::hex;
 use crate::engine::run::raw;
+use crate::engine::sql::column::{DumpColumn, StorageRule, has_option};
+use crate::engine::sql::loose;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -107,7 +108,7 @@ impl InsertFormat {
 impl DumpWriter<'_> {
     /// Writes all rows of a table. From the first value that an INSERT would reject or convert, the
     /// rows are written under a loose definition, which has no types or NOT NULL (see
-    /// `engine::export::dump::loose`).
+    /// `engine::sql::loose`).
     pub(super) fn rows(&mut self, table: &DumpObject, format: &InsertFormat) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
         let failed = |error| table_error(name, &error);

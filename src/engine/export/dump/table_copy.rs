@@ -9,14 +9,14 @@ use std::io;
 
 use rusqlite::{Connection, OptionalExtension as _};
 
-use super::column::{DumpColumn, StorageRule, has_option, lossy};
-use super::literal::quote_name;
 use super::plan::DumpObject;
 use super::rows::InsertFormat;
 use super::{DumpWriter, table_error};
 use crate::engine::export::pipe::Pipe;
 use crate::engine::export::snapshot::Snapshot;
+use crate::engine::sql::column::{DumpColumn, StorageRule, has_option, lossy};
 use crate::engine::sql::scan;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// A table that is ready to be copied.
 pub(crate) struct TableCopy {

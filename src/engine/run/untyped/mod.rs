@@ -22,8 +22,11 @@ mod uses;
 
 use std::collections::BTreeMap;
 
+use rusqlite::Connection;
+
 use self::uses::{ParameterUses, Use, UseFinder};
-use super::execute::{ExecError, Executor};
+use super::authorizer::Authorizer;
+use super::exec_error::ExecError;
 use super::raw;
 use crate::engine::keys::hiding;
 use crate::engine::sql::class::StatementClass;
@@ -46,67 +49,64 @@ enum TypeRefusal {
     BecomesText,
 }
 
-impl Executor<'_> {
-    /// Returns the statement with a type chosen for each of its values.
-    pub(in crate::engine) fn with_types(
-        &self,
-        statement: &Statement,
-    ) -> Result<Statement, ExecError> {
-        use StatementClass::{Change, Create, Insert, Query};
-        let mut typed = statement.clone();
-        let values: Vec<(String, &mut Value)> = match &mut typed.parameters {
-            Parameters::Positional(values) => {
-                (1_usize..).map(|n| n.to_string()).zip(values).collect()
-            }
-            Parameters::Named(names) => {
-                names.iter_mut().map(|(name, value)| (name.clone(), value)).collect()
-            }
-            Parameters::Mixed { .. } => return Err(ExecError::Failed(ONE_STATEMENT.to_owned())),
-        };
-        if !values.is_empty() && Splitter::pieces(&statement.sql).len() > 1 {
-            return Err(ExecError::Failed(ONE_STATEMENT.to_owned()));
-        }
-        // No other statement compares or stores a parameter, and compiling a pragma would run it.
-        let class = StatementClass::from_sql(&statement.sql);
-        if values.is_empty() || !matches!(class, Change | Create | Insert | Query) {
-            return Ok(typed);
-        }
-        let is_named = matches!(statement.parameters, Parameters::Named(_));
-        let found = self.find_uses(&statement.sql, is_named)?;
-        for (key, value) in values {
-            let Some(uses) = found.get(&key) else { continue };
-            *value = choose(value, uses).map_err(|refusal| {
-                let (name, given) = (&uses.name, spelling(value).unwrap_or_default());
-                let cast = |kind| format!("CAST({name} AS {kind})");
-                let [real, integer, text] = ["REAL", "INTEGER", "TEXT"].map(cast);
-                let remedy = match refusal {
-                    TypeRefusal::NotNumber => format!("correct it, or write {text}"),
-                    TypeRefusal::BecomesText => "put CAST(... AS REAL) around that text".to_owned(),
-                    _ => format!("state its type with {real}, {integer} or {text}"),
-                };
-                ExecError::Failed(format!(
-                    "the value {given:?} of parameter {key} {refusal}: {remedy}"
-                ))
-            })?;
-        }
-        Ok(typed)
-    }
+/// The uses of each parameter, by its name without the prefix or by its number.
+pub(super) struct UsesByParameter(BTreeMap<String, ParameterUses>);
 
-    /// Returns the uses of each parameter, by its name without the prefix or by its number.
-    fn find_uses(
-        &self,
-        sql: &str,
-        is_named: bool,
-    ) -> Result<BTreeMap<String, ParameterUses>, ExecError> {
-        (self.before_each)();
-        let found = hiding::compile(self.connection, sql, |sql| {
-            let mut finder = UseFinder::new(is_named);
-            // A read connection also outlines writes. The statement is authorized when it runs.
-            let outline = || raw::outline(self.connection, sql, &mut |step| finder.follow(step));
-            self.authorizer.as_trusted(outline).map(|()| finder.into_uses())
-        });
-        found.map_err(|error| self.exec_error(&error))
+/// Returns the statement with a type chosen for each of its values. `find` is [`find_uses`] on
+/// the caller's connection.
+pub(super) fn with_types(
+    statement: &Statement,
+    find: impl FnOnce(&str, bool) -> Result<UsesByParameter, ExecError>,
+) -> Result<Statement, ExecError> {
+    use StatementClass::{Change, Create, Insert, Query};
+    let mut typed = statement.clone();
+    let values: Vec<(String, &mut Value)> = match &mut typed.parameters {
+        Parameters::Positional(values) => (1_usize..).map(|n| n.to_string()).zip(values).collect(),
+        Parameters::Named(names) => {
+            names.iter_mut().map(|(name, value)| (name.clone(), value)).collect()
+        }
+        Parameters::Mixed { .. } => return Err(ExecError::Failed(ONE_STATEMENT.to_owned())),
+    };
+    if !values.is_empty() && Splitter::pieces(&statement.sql).len() > 1 {
+        return Err(ExecError::Failed(ONE_STATEMENT.to_owned()));
     }
+    // No other statement compares or stores a parameter, and compiling a pragma would run it.
+    let class = StatementClass::from_sql(&statement.sql);
+    if values.is_empty() || !matches!(class, Change | Create | Insert | Query) {
+        return Ok(typed);
+    }
+    let is_named = matches!(statement.parameters, Parameters::Named(_));
+    let found = find(&statement.sql, is_named)?;
+    for (key, value) in values {
+        let Some(uses) = found.0.get(&key) else { continue };
+        *value = choose(value, uses).map_err(|refusal| {
+            let (name, given) = (&uses.name, spelling(value).unwrap_or_default());
+            let cast = |kind| format!("CAST({name} AS {kind})");
+            let [real, integer, text] = ["REAL", "INTEGER", "TEXT"].map(cast);
+            let remedy = match refusal {
+                TypeRefusal::NotNumber => format!("correct it, or write {text}"),
+                TypeRefusal::BecomesText => "put CAST(... AS REAL) around that text".to_owned(),
+                _ => format!("state its type with {real}, {integer} or {text}"),
+            };
+            ExecError::Failed(format!("the value {given:?} of parameter {key} {refusal}: {remedy}"))
+        })?;
+    }
+    Ok(typed)
+}
+
+/// Follows each parameter of a statement to its uses.
+pub(super) fn find_uses(
+    connection: &Connection,
+    authorizer: &Authorizer,
+    sql: &str,
+    is_named: bool,
+) -> rusqlite::Result<UsesByParameter> {
+    hiding::compile(connection, sql, |sql| {
+        let mut finder = UseFinder::new(is_named);
+        // A read connection also outlines writes. The statement is authorized when it runs.
+        let outline = || raw::outline(connection, sql, &mut |step| finder.follow(step));
+        authorizer.as_trusted(outline).map(|()| UsesByParameter(finder.into_uses()))
+    })
 }
 
 /// Returns `value` with the type that suits all its uses.

@@ -8,7 +8,6 @@ use rusqlite::Connection;
 
 use super::*;
 use crate::chance::Random;
-use crate::engine::run::authorizer::Dialect;
 use crate::engine::run::connection::{self, WriteConnection, WriterSettings};
 use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::undo_log::recorder::UndoRecorder;
@@ -51,8 +50,7 @@ fn begin(
     let draft = Arc::new(Mutex::new(draft));
     let files = PagedFiles::new(&draft, dir);
     let settings = WriterSettings::default();
-    let writer =
-        connection::open_draft(files, settings, Interrupter::default(), Dialect::Plain).unwrap();
+    let writer = connection::open_draft(files, settings, Interrupter::default()).unwrap();
     writer.authorizer.trusted.set(true);
     writer.connection.execute_batch("PRAGMA cache_size=20").unwrap();
     (writer, draft)

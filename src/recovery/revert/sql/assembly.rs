@@ -19,8 +19,9 @@ use super::target::{UNMERGED_COMMENT, tables_comment};
 use super::unwritable::folded_columns;
 use crate::engine::compare::schema::{FileSchema, SchemaObject};
 use crate::engine::compare::{Counts, DiffError, Number};
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
 use crate::engine::keys;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// Only a trigger can raise an error in SQL.
 const BEGINNING: &str = "\

@@ -17,7 +17,7 @@ use super::table::{ChangedTable, Slot};
 use crate::common::os::fs;
 use crate::engine::compare;
 use crate::engine::compare::exact_text::exact_literal;
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::temporary_vfs;
 use crate::replication::storage::checked_file::CheckedFile;
 

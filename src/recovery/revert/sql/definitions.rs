@@ -13,8 +13,8 @@ use super::error::RevertError;
 use super::script::RevertScript;
 use crate::engine::compare::Change;
 use crate::engine::compare::schema::{SchemaObject, Trigger, quoted_names};
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::run::{extensions, fault};
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::statement::WriteVerb;
 
 pub(super) fn check(script: &RevertScript<'_>) -> Result<(), RevertError> {

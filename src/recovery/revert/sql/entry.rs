@@ -11,7 +11,7 @@ use super::script::RevertScript;
 use super::target::RevertTarget;
 use crate::engine::compare::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::engine::compare::{Change, Comparison, Counts, Difference, Purpose, rows};
-use crate::engine::export::dump::RowStorage;
+use crate::engine::sql::virtual_module::RowStorage;
 
 const RENAMED: &str = "; if it was renamed, rename it back with ALTER TABLE";
 

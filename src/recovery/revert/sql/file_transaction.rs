@@ -17,11 +17,11 @@ use super::script::RevertScript;
 use super::table::hash;
 use crate::common::os;
 use crate::engine::compare::schema::SchemaObject;
-use crate::engine::export::dump::RowStorage;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::run::{extensions, fault};
 use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::splitter::Statements;
+use crate::engine::sql::virtual_module::RowStorage;
 
 /// The longest wait for the write lock. Waiting blocks nobody.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);

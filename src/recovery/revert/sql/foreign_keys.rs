@@ -16,7 +16,8 @@ use super::table::ChangedTable;
 use super::verdict::Reason;
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::{FileSchema, ForeignKey};
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// A foreign key of the resulting schema.
 pub(super) struct Reference {

@@ -12,10 +12,11 @@ use super::staging::copy_table;
 use super::table::ChangedTable;
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::{TableInfo, Trigger};
-use crate::engine::export::dump::RowStorage;
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
 use crate::engine::sql::lexer::non_blank;
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::tokens::name_of;
+use crate::engine::sql::virtual_module::RowStorage;
 
 impl RevertScript<'_> {
     /// Writes the statements for a changed table that has no rows of its own.

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use crate::engine::compare::Comparison;
 use crate::engine::compare::schema::{FileSchema, SchemaObject, Trigger};
-use crate::engine::export::dump::RowStorage;
 use crate::engine::sql::lexer::non_blank;
 use crate::engine::sql::statement::{WriteStatement, WriteVerb};
+use crate::engine::sql::virtual_module::RowStorage;
 
 /// Returns the lower-case names of the indexes with `content=` that must be copied.
 pub(super) fn unmirrored(comparison: &Comparison) -> BTreeSet<String> {

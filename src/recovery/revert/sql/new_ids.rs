@@ -19,7 +19,7 @@ use super::staging::InsertBatch;
 use super::table::{ChangedTable, Slot};
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::FileSchema;
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::statement::WriteVerb;
 
 /// A newer row that gets another id.

@@ -27,8 +27,8 @@ use crate::common::text::escaped;
 use crate::engine::check::rehearse::{self, RehearsalError};
 use crate::engine::compare::schema::FileSchema;
 use crate::engine::compare::{self, Change, Comparison, Counts, Difference};
+use crate::engine::generated_scripts::RESTORE_COMMENT;
 use crate::engine::run::fault::FaultKind;
-use crate::engine::sql::part::RESTORE_COMMENT;
 use crate::replication::storage::checked_file::CheckedFile;
 
 /// The buffer size for writing the script, which is enough for its longest usual statements.

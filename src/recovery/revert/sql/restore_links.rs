@@ -16,9 +16,9 @@ use super::verdict::Reason;
 use crate::engine::compare::exact_text::exact_literal;
 use crate::engine::compare::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::engine::compare::{DiffError, rows};
-use crate::engine::export::dump::RowStorage;
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::statement::{WriteStatement, WriteVerb};
+use crate::engine::sql::virtual_module::RowStorage;
 
 /// A guard tests this many rows, so that an update of one of them does not fail the script.
 const WITNESSES_MAX: usize = 4;

@@ -22,7 +22,7 @@ use super::ties::Ties;
 use super::verdict::{Reason, Verdict};
 use crate::engine::compare::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
 use crate::engine::compare::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
-use crate::engine::export::dump::RowStorage;
+use crate::engine::sql::virtual_module::RowStorage;
 
 /// What the states alone show about conflicts. Empty for a revert in a cluster.
 #[derive(Default)]

@@ -14,8 +14,9 @@ use crate::engine::check::inventory::count_sql;
 use crate::engine::compare::changed_rows::RowFilter;
 use crate::engine::compare::schema::FileSchema;
 use crate::engine::compare::{Change, Counts, DiffError, Purpose};
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
 use crate::engine::sql::lexer::non_blank;
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::tokens::name_of;
 
 /// Fewer rows than this are reverted within a second by any method. It is also the number of rows

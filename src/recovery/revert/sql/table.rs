@@ -18,8 +18,9 @@ use crate::engine::compare::exact_text::ExactText;
 use crate::engine::compare::rows::{self, is_identical};
 use crate::engine::compare::schema::{FileSchema, KeyPart, TableInfo};
 use crate::engine::compare::{Change, Comparison, DiffError, Difference, Purpose};
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
 use crate::engine::sql::lexer::{Kind, Tokens};
+use crate::engine::sql::schema_sql::quote_name;
 
 pub(super) type Values<'r> = &'r [ValueRef<'r>];
 

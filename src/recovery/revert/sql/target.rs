@@ -9,8 +9,8 @@ use std::fmt;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
+use crate::engine::generated_scripts::REVERT_COMMENT;
 use crate::engine::history::LoggedStatement;
-use crate::engine::sql::part::REVERT_COMMENT;
 
 const TABLES_COMMENT: &str = "/* tables: ";
 

@@ -16,7 +16,7 @@ use rusqlite::types::ValueRef;
 use super::table::{ChangedTable, Slot, Values};
 use super::verdict::Reason;
 use crate::engine::compare::schema::FileSchema;
-use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::statement::{WriteStatement, WriteVerb};
 
 /// A lower-case table name, and quoted columns.

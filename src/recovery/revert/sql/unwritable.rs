@@ -10,11 +10,11 @@ use super::table::ChangedTable;
 use crate::engine::check::load;
 use crate::engine::compare::schema::{FileSchema, SchemaObject, quoted_names};
 use crate::engine::compare::{Change, DiffError};
-use crate::engine::export::dump::RowStorage;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::run::fault;
 use crate::engine::sql::lexer::non_blank;
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::tokens::name_of;
+use crate::engine::sql::virtual_module::RowStorage;
 
 /// For each lower-case table name that was examined, why it must not be written. The search for
 /// remedies rehearses a plan several times, and an examination may read the whole table.

@@ -11,10 +11,10 @@ use super::super::mirrors::is_mirror;
 use super::mentions::Mentions;
 use crate::engine::compare::schema::{FileSchema, ForeignKey, KeyPart, Trigger};
 use crate::engine::compare::{Change, Comparison, DiffError};
-use crate::engine::export::dump::RowStorage;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::lexer::{Token, non_blank};
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::tokens::split_list;
+use crate::engine::sql::virtual_module::RowStorage;
 
 /// All names are in lower case.
 pub(super) struct Catalog<'p> {

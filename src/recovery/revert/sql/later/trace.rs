@@ -15,8 +15,8 @@ use super::values::{Amount, with_rows};
 use super::written::WrittenColumns;
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::Trigger;
-use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::lexer::{Tokens, non_blank};
+use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::statement::{WriteStatement, WriteVerb};
 use crate::engine::sql::tokens::{name_of, qualifier_of, words};
 

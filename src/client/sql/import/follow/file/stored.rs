@@ -37,8 +37,9 @@ use crate::client::terminal;
 use crate::common::os::fs;
 use crate::common::os::parent_dir;
 use crate::common::util::hex;
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::literal_of;
 use crate::engine::keys::PLAIN;
+use crate::engine::sql::schema_sql::quote_name;
 
 /// The length of a version. A node recognises a position by this length of `request`, and does not
 /// let the row expire.

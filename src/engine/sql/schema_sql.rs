@@ -1,9 +1,10 @@
 //! Turns the SQL stored in `sqlite_schema` into dump statements that both the sqlite3 shell and
 //! Quorlite's load read as exactly one statement each, whatever comments or trailing text the
-//! stored SQL has. Every writer of a dump or a schema uses this.
+//! stored SQL has. Every writer of a dump or a schema uses this. The module also quotes names and
+//! texts.
 
-use crate::engine::sql::lexer::{Kind, Token, Tokens};
-use crate::engine::sql::splitter::Splitter;
+use super::lexer::{Kind, Token, Tokens};
+use super::splitter::Splitter;
 
 /// Returns a schema object's SQL with a terminating semicolon. Only its comments may change.
 pub(crate) fn terminated(sql: &str) -> String {
@@ -53,6 +54,11 @@ pub(in crate::engine) fn with_writable_schema(statement: &str) -> String {
 /// Quotes `text` as a single literal, the only form that a load accepts for the schema table.
 pub(crate) fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Returns a name in double quotes.
+pub(crate) fn quote_name(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 #[cfg(test)]

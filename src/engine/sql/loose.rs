@@ -11,9 +11,8 @@
 use rusqlite::{Connection, OptionalExtension as _};
 
 use super::column::{DumpColumn, has_option};
-use super::literal::quote_name;
-use super::schema_sql::{quote, with_writable_schema};
-use crate::engine::sql::lexer::{Kind, Token, Tokens};
+use super::lexer::{Kind, Token, Tokens};
+use super::schema_sql::{quote, quote_name, with_writable_schema};
 
 /// The keywords that end the type of a column that is not generated.
 const CONSTRAINTS: &[&str] = &[
@@ -74,7 +73,7 @@ impl LoosenedTable {
 }
 
 /// Returns the statements that replace a table's definition in `sqlite_schema`.
-pub(super) fn redefine_sql(name: &str, sql: &str) -> String {
+pub(in crate::engine) fn redefine_sql(name: &str, sql: &str) -> String {
     let (name, sql) = (quote(name), quote(sql));
     with_writable_schema(&format!(
         "UPDATE sqlite_schema SET sql={sql} WHERE type='table' AND name={name};"
@@ -82,7 +81,7 @@ pub(super) fn redefine_sql(name: &str, sql: &str) -> String {
 }
 
 /// Returns a table's SQL without types, NOT NULL, STRICT and comments.
-pub(super) fn loose_definition(
+pub(in crate::engine) fn loose_definition(
     connection: &Connection,
     name: &str,
     sql: &str,

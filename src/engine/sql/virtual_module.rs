@@ -2,13 +2,13 @@
 //! stored, and which shadow tables (the ordinary tables in which a module keeps its data) belong to
 //! it.
 //!
-//! The dump uses this to choose between writing INSERTs and copying the shadow tables. The file
-//! checks use it too.
+//! The dump uses this to choose between writing INSERTs and copying the shadow tables. The
+//! authorizer and the file checks use it too.
 
 use std::collections::BTreeSet;
 
-use crate::engine::sql::lexer::{Kind, Token, Tokens};
-use crate::engine::sql::scan;
+use super::lexer::{Kind, Token, Tokens};
+use super::scan;
 
 /// FTS5 accepts any prefix of an option's name, and uses the first match in this order.
 const FTS5_OPTIONS: &[&str] = &[
@@ -110,7 +110,7 @@ impl VirtualModule {
 
     /// Whether CREATE and INSERT statements reproduce the table, even in an older `sqlite3`. The
     /// answer depends only on the SQL, and not on the extensions that a node has loaded.
-    pub(super) fn is_portable(&self) -> bool {
+    pub(in crate::engine) fn is_portable(&self) -> bool {
         match self.name.as_str() {
             "fts3" | "fts4" | "fts5" => {
                 OPTIONS_NOT_PORTABLE.iter().all(|option| self.option(option).is_none())

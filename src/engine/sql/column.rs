@@ -1,31 +1,31 @@
 //! Describes the columns of a table for the dump, and predicts which values an INSERT would store
 //! in them unchanged (SQLite: datatype3.html, stricttables.html). A stored value that an INSERT
-//! would convert or reject needs special treatment: see `engine::export::dump::loose`.
+//! would convert or reject needs special treatment: see `loose`.
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
-use crate::engine::sql::lexer::Tokens;
+use super::lexer::Tokens;
 
 /// 2^63. A column with numeric affinity converts whole reals below this magnitude to integers.
 const INTEGERS_END: f64 = 9_223_372_036_854_775_808.0;
 
 /// A column as `PRAGMA table_xinfo` shows it.
-pub(super) struct DumpColumn {
-    pub(super) name: String,
+pub(in crate::engine) struct DumpColumn {
+    pub(in crate::engine) name: String,
     /// The declared type, as it is spelled.
-    pub(super) declared: String,
+    pub(in crate::engine) declared: String,
     /// The column's position in the primary key, from 1, or 0 if it is not part of the key.
-    pub(super) key: i64,
+    pub(in crate::engine) key: i64,
     /// 1 for a hidden column of a virtual table, 2 or 3 for a generated column.
-    pub(super) hidden: i64,
+    pub(in crate::engine) hidden: i64,
     /// Whether the column is NOT NULL.
     is_required: bool,
 }
 
 /// How a column converts or rejects an inserted value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct StorageRule {
+pub(in crate::engine) struct StorageRule {
     affinity: Affinity,
     is_required: bool,
     /// Whether values of other types are refused.
@@ -48,7 +48,10 @@ pub(in crate::engine) fn lossy(row: &Row<'_>, at: usize) -> rusqlite::Result<Str
 }
 
 impl DumpColumn {
-    pub(super) fn all(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Self>> {
+    pub(in crate::engine) fn all(
+        connection: &Connection,
+        table: &str,
+    ) -> rusqlite::Result<Vec<Self>> {
         let sql = "SELECT name, type, pk, hidden, \"notnull\"
                    FROM pragma_table_xinfo(?1, 'main') ORDER BY cid";
         connection
@@ -65,7 +68,7 @@ impl DumpColumn {
             .collect()
     }
 
-    pub(super) fn rule(&self, is_strict: bool) -> StorageRule {
+    pub(in crate::engine) fn rule(&self, is_strict: bool) -> StorageRule {
         let declared = self.declared.to_ascii_uppercase();
         let has = |parts: &[&str]| parts.iter().any(|part| declared.contains(part));
         let affinity = match declared.as_str() {
@@ -84,11 +87,11 @@ impl DumpColumn {
 
 impl StorageRule {
     /// Stores every value unchanged.
-    pub(super) const ANY: Self =
+    pub(in crate::engine) const ANY: Self =
         Self { affinity: Affinity::Blob, is_required: false, is_strict: false };
 
     /// Whether an INSERT would neither refuse nor convert the value.
-    pub(super) fn keeps(self, value: ValueRef<'_>) -> bool {
+    pub(in crate::engine) fn keeps(self, value: ValueRef<'_>) -> bool {
         match (self.affinity, value) {
             (_, ValueRef::Null) => !self.is_required,
             (Affinity::Numeric, ValueRef::Integer(_))
@@ -114,7 +117,7 @@ fn is_number(text: &[u8]) -> bool {
 }
 
 /// Whether `word` follows the columns of a `CREATE TABLE`, as STRICT and WITHOUT do.
-pub(super) fn has_option(sql: &str, word: &str) -> bool {
+pub(in crate::engine) fn has_option(sql: &str, word: &str) -> bool {
     let tokens = Tokens::of(sql).take_while(|token| !token.is_sign(";"));
     tokens.fold(false, |is_found, token| !token.is_sign(")") && (is_found || token.is_word(word)))
 }

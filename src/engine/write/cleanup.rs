@@ -1,0 +1,90 @@
+//! Restores the write connection after a request, so that the next request finds no trace of it.
+//!
+//! Most requests leave nothing behind. After a schema change, the schema is loaded again. After a
+//! temporary object or a setting that cannot be undone, the connection is replaced.
+
+use super::destination::WriteDestination;
+use super::runner::StatementRunner;
+use crate::engine::keys;
+use crate::engine::run::connection::{WriteConnection, WriterSettings};
+use crate::engine::run::fault::Fault;
+use crate::engine::run::instruction_limit::Interrupter;
+use crate::engine::run::schema::{self, SchemaSize};
+
+/// Undoes what requests leave on the write connection, and refuses a schema that grows too large.
+pub(super) struct ConnectionCleanup {
+    destination: WriteDestination,
+    interrupter: Interrupter,
+    /// The version of the schema after the last request that may have changed it.
+    schema_version: Option<i32>,
+    /// The size of the schema at that time, if it is limited.
+    schema_size: Option<SchemaSize>,
+}
+
+impl ConnectionCleanup {
+    /// `writer` is the connection that is open at `destination`.
+    pub(super) fn new(
+        destination: WriteDestination,
+        interrupter: Interrupter,
+        writer: &WriteConnection,
+    ) -> Result<Self, Fault> {
+        // Only the leader's draft may refuse a schema for its size, because other SQL has already
+        // been accepted.
+        let is_limited = matches!(destination, WriteDestination::Draft(..));
+        let schema_size = is_limited.then(|| measure_schema(writer)).transpose()?;
+        Ok(Self { destination, interrupter, schema_version: None, schema_size })
+    }
+
+    /// Notes that a statement has failed. A failed ALTER or CREATE INDEX may have changed the
+    /// planner's row counts without changing the schema's version.
+    pub(super) fn note_failure(&mut self) {
+        self.schema_version = None;
+    }
+
+    /// Cleans up, and fails if the schema has grown beyond `schema_bytes_max`. Returns whether the
+    /// connection was replaced by a new one with `settings`.
+    pub(super) fn run(
+        &mut self,
+        runner: &mut StatementRunner,
+        settings: WriterSettings,
+        schema_bytes_max: u64,
+    ) -> Result<bool, Fault> {
+        let (writer, error) = (runner.writer(), |error| Fault::from_sqlite(&error));
+        writer.meter.start(0);
+        keys::statements::end_dump(&writer.connection, &writer.authorizer).map_err(error)?;
+        runner.end_pragmas().map_err(error)?;
+        if writer.authorizer.analyzed.take() {
+            runner.raise_schema_version().map_err(error)?;
+        }
+        let has_new_schema = writer.authorizer.schema_changed.get();
+        let is_replaced = writer.authorizer.session_state.get();
+        if is_replaced {
+            let new = self.destination.reopen(writer, settings, self.interrupter.clone())?;
+            runner.replace(new)?;
+        } else if writer.authorizer.schema_changed.take() {
+            self.load_new_schema(writer).map_err(error)?;
+        }
+        if has_new_schema && let Some(before) = self.schema_size {
+            let size = measure_schema(runner.writer())?;
+            size.admit(before, schema_bytes_max)?;
+            self.schema_size = Some(size);
+        }
+        Ok(is_replaced)
+    }
+
+    /// Reloads a changed schema, because the connection that changed a schema would otherwise plan
+    /// queries differently from a connection that loads it.
+    fn load_new_schema(&mut self, writer: &WriteConnection) -> rusqlite::Result<()> {
+        let WriteConnection { connection, authorizer, .. } = writer;
+        let version = Some(authorizer.as_trusted(|| schema::version(connection))?);
+        if std::mem::replace(&mut self.schema_version, version) != version {
+            authorizer.forget_schema(connection)?;
+        }
+        authorizer.refresh_schema(connection)
+    }
+}
+
+fn measure_schema(writer: &WriteConnection) -> Result<SchemaSize, Fault> {
+    let measured = writer.authorizer.as_trusted(|| SchemaSize::measure(&writer.connection));
+    measured.map_err(|error| Fault::from_sqlite(&error))
+}
