@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::Path;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::client::program::{Call, Running, quorlite};
@@ -129,6 +129,9 @@ fn a_lock_is_not_in_backups_and_survives_restore_and_restart() {
     assert!(Path::new(&child).exists());
     holder.signal(Signal::KILL);
     holder.status();
+    // The child ignores SIGTERM, and with such a long lease SIGKILL would come after the test.
+    let id = child.strip_prefix("/proc/").and_then(|id| Pid::from_raw(id.parse().ok()?));
+    kill_process(id.unwrap(), Signal::KILL).unwrap();
 }
 
 #[test]
