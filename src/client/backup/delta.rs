@@ -7,7 +7,6 @@
 //! damaged, because the result is verified against the server's SHA-256. If a delta cannot be used,
 //! the client prints the reason and downloads the whole backup.
 
-use std::fmt::Display;
 use std::io::{self, ErrorKind, Seek as _};
 use std::path::PathBuf;
 
@@ -15,11 +14,11 @@ use jiff::Timestamp;
 
 use super::destination::FileDestination;
 use super::download::{self, BUFFER_BYTES, ChunkSink, DownloadError, Downloaded, START_BYTES};
-use super::fetch::BackupRequest;
 use super::retention::BackupDir;
 use super::source::BackupSpec;
 use crate::client::connection::{OpenedBody, ServerResponse};
 use crate::client::failure::{Failure, Status};
+use crate::client::terminal::Terminal;
 use crate::common::os::fs::File;
 use crate::common::util::streams;
 use crate::engine::export::delta::{self, Patched};
@@ -99,36 +98,30 @@ impl DeltaBase {
         let mut file = self.file.try_clone()?;
         file.rewind().map(|()| file)
     }
-}
 
-impl BackupRequest<'_> {
-    /// Prints why no delta can be used, and makes the next request fetch the whole database.
-    pub(super) fn abandon_delta(&mut self, reason: impl Display) {
-        self.base = None;
-        self.terminal.remark(format_args!("{reason}, so the whole database is copied"));
-    }
-
-    /// Applies the delta in `response` to `base`, and passes the new backup to `write` in chunks.
-    /// On error, the bytes written so far are not a valid backup.
+    /// Applies the delta in `response` to the base, and passes the new backup to `write` in chunks.
+    /// `check_space` first receives its length. On error, the bytes written so far are not a valid
+    /// backup.
     pub(super) fn patch(
         &self,
-        base: &DeltaBase,
         response: &mut ServerResponse,
-        destination: &FileDestination,
+        spec: &BackupSpec,
+        terminal: Terminal,
+        check_space: impl FnOnce(u64) -> Result<(), Failure>,
         write: ChunkSink<'_>,
     ) -> Result<Downloaded, DownloadError> {
-        let name = base.path.display();
+        let name = self.path.display();
         let to_download_error = |error: io::Error| match error.kind() {
             ErrorKind::InvalidData => {
                 DownloadError::DeltaMismatch(format!("the delta does not fit {name} ({error})"))
             }
             _ => DownloadError::Truncated(0, error.to_string()),
         };
-        let old = base.rewound().map_err(to_download_error)?;
+        let old = self.rewound().map_err(to_download_error)?;
         let mut new = Patched::new(old, response.reader()).map_err(to_download_error)?;
         let bytes = new.length();
-        self.check_disk_space(destination, bytes).map_err(DownloadError::Failed)?;
-        let progress = self.terminal.progress("copying", Some(bytes));
+        check_space(bytes).map_err(DownloadError::Failed)?;
+        let progress = terminal.progress("copying", Some(bytes));
         let (mut buffer, mut start) = (vec![0; BUFFER_BYTES], Vec::new());
         let sha256 = loop {
             let count = download::fill(&mut new, &mut buffer).map_err(to_download_error)?;
@@ -140,17 +133,17 @@ impl BackupRequest<'_> {
             }
         };
         drop(progress);
-        if !self.spec.may_begin_with(&start) || self.spec.length_error(&start, bytes).is_some() {
+        if !spec.may_begin_with(&start) || spec.length_error(&start, bytes).is_some() {
             return Err(DownloadError::DeltaMismatch(
                 "the delta does not produce a complete SQLite file".to_owned(),
             ));
         }
         if new.delta_bytes() >= bytes {
-            self.terminal.remark(format_args!(
+            terminal.remark(format_args!(
                 "{name} has nothing in common with the database, so the whole database was copied"
             ));
         }
-        let transferred = Some(delta::checksums_bytes(base.bytes) + new.delta_bytes());
+        let transferred = Some(delta::checksums_bytes(self.bytes) + new.delta_bytes());
         Ok(Downloaded { bytes, sha256, transferred })
     }
 }

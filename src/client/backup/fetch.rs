@@ -18,8 +18,9 @@ use super::delta::DeltaBase;
 use super::destination::{FileDestination, PartFile};
 use super::download::{self, ChunkSink, DownloadError, Downloaded};
 use super::encryptor::BackupEncryptor;
+use super::headers::{BackupHeaders, now};
 use super::options::SharedBackupOptions;
-use super::source::BackupSpec;
+use super::source::{BackupSpec, no_such_table};
 use crate::client::connection::{
     CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
@@ -31,11 +32,9 @@ use crate::client::terminal::Terminal;
 use crate::common::disk::pacing::WriteBehind;
 use crate::common::encrypt::Recipients;
 use crate::common::os;
-use crate::engine::export::dump::UnknownTable;
 use crate::engine::files::lineage::{self, Lineage};
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::restore::SourceSettings;
-use crate::recovery::restore::format::sidecar::SourceFile;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries
 /// are unlikely to help.
@@ -55,21 +54,6 @@ const INDEX_HEADER: &str = "x-quorlite-raft-index";
 
 /// Bytes written between two checks of free disk space.
 const SPACE_CHECK_BYTES: u64 = 16 << 20;
-
-/// Metadata of a backup response.
-pub(super) struct BackupHeaders {
-    /// The Raft index of the backup, if the server reports it.
-    pub(super) index: Option<u64>,
-    pub(super) term: Option<u64>,
-    pub(super) etag: Option<String>,
-    /// Identifies the backup's data, for comparison with other backups.
-    pub(super) version: DataVersion,
-    /// The address of the node that served the backup.
-    pub(super) node: Option<String>,
-    pub(super) taken_at: Timestamp,
-    pub(super) settings: SourceSettings,
-    pub(super) source_file: Option<SourceFile>,
-}
 
 /// A backup request and the client that sends it.
 pub(super) struct BackupRequest<'a> {
@@ -145,6 +129,12 @@ impl BackupRequest<'_> {
         }
     }
 
+    /// Prints why no delta can be used, and makes the next request fetch the whole database.
+    pub(super) fn abandon_delta(&mut self, reason: impl Display) {
+        self.base = None;
+        self.terminal.remark(format_args!("{reason}, so the whole database is copied"));
+    }
+
     /// Repeats the request, allowing time for a leader election.
     fn send_again(&mut self, known_etag: Option<&str>) -> Result<ServerResponse, Failure> {
         for _ in 1..PAUSES {
@@ -165,9 +155,6 @@ impl BackupRequest<'_> {
         known: Option<&Sidecar>,
     ) -> Result<Option<(BackupHeaders, Downloaded)>, Failure> {
         let (mut attempt, mut known_etag) = (1, known.and_then(Sidecar::etag));
-        if let Some(path) = &self.options.input {
-            return self.store_local(&self.copy_input(path)?, part, destination, known_etag);
-        }
         loop {
             let taken_at = now();
             let mut response =
@@ -184,7 +171,10 @@ impl BackupRequest<'_> {
             part.check_target(&destination.target(taken_at), self.spec)?;
             let length = response.length().filter(|_| !self.spec.zstd).unwrap_or(0);
             let copy = |write: ChunkSink<'_>| match &self.base {
-                Some(base) => self.patch(base, &mut response, destination, write),
+                Some(base) => {
+                    let check_space = |bytes| self.check_disk_space(destination, bytes);
+                    base.patch(&mut response, self.spec, self.terminal, check_space, write)
+                }
                 None => download::copy(&mut response, self.spec, self.terminal, write),
             };
             match self.fill(part, length, destination, copy) {
@@ -309,18 +299,8 @@ impl BackupRequest<'_> {
     }
 }
 
-pub(super) fn no_such_table(name: &str) -> Failure {
-    Failure::refused(UnknownTable(name.to_owned()).to_string())
-}
-
 pub(super) fn truncated(reason: &str) -> Failure {
     Failure::unreachable(format!("the server ended the backup early: {reason}"))
-}
-
-pub(super) fn now() -> Timestamp {
-    let seconds = i64::try_from(os::wall_clock().as_secs()).unwrap_or(0);
-    // A clock beyond the year 9999 is treated as unset.
-    Timestamp::from_second(seconds).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
 /// Describes a lack of space. `bytes` is 0 if the size of the rest of the backup is unknown.

@@ -10,11 +10,9 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::destination::{FileDestination, PartFile};
 use super::download::{self, ChunkSink, DownloadError, Downloaded};
-use super::fetch::{BackupHeaders, BackupRequest, no_such_table, now};
-use super::retention::BackupDir;
-use super::source::BackupFileFormat;
+use super::headers::{BackupHeaders, now};
+use super::source::{BackupFileFormat, BackupSpec, no_such_table};
 use super::source_file::SourceState;
 use crate::client::command_line::values::name_of;
 use crate::client::failure::Failure;
@@ -22,6 +20,7 @@ use crate::client::input::file_copy::FileCopy;
 use crate::client::input::inspect;
 use crate::client::temporary::private_dir;
 use crate::client::terminal::{Terminal, warn};
+use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::engine::check::load;
@@ -35,74 +34,65 @@ use crate::engine::files::verdict::DataVersion;
 use crate::recovery::restore::format::sidecar::Sidecar;
 use crate::recovery::restore::{RestoredFile, SourceSettings};
 
-pub(super) struct LocalBackup {
+/// A consistent copy of an application's file, from which a backup in the requested form is made.
+pub(super) struct LocalBackup<'a> {
     name: String,
     copy: FileCopy,
+    spec: &'a BackupSpec,
+    recipients: Option<&'a Recipients>,
 }
 
-impl BackupRequest<'_> {
-    pub(super) fn copy_input(&self, path: &Path) -> Result<LocalBackup, Failure> {
-        if self.recipients.is_some() {
+impl<'a> LocalBackup<'a> {
+    /// Copies the file at `path`, and checks that it has the requested tables.
+    pub(super) fn take(
+        path: &Path,
+        spec: &'a BackupSpec,
+        recipients: Option<&'a Recipients>,
+        terminal: Terminal,
+    ) -> Result<Self, Failure> {
+        if recipients.is_some() {
             private_dir::enter()?;
         }
-        let (name, copy) = (path.display().to_string(), FileCopy::take(path, self.terminal)?);
-        for table in &self.spec.tables {
+        let (name, copy) = (path.display().to_string(), FileCopy::take(path, terminal)?);
+        for table in &spec.tables {
             let schema = compare::open(copy.pages.path())?;
             schema
                 .find("table", table)
                 .filter(|own| own.name == *table)
                 .ok_or_else(|| no_such_table(table))?;
         }
-        Ok(LocalBackup { name, copy })
+        Ok(Self { name, copy, spec, recipients })
     }
 
-    /// Writes the backup into `part`, unless the one with `known_etag` is still current.
-    pub(super) fn store_local(
-        &self,
-        local: &LocalBackup,
-        part: &mut PartFile,
-        destination: &FileDestination,
-        known_etag: Option<&str>,
-    ) -> Result<Option<(BackupHeaders, Downloaded)>, Failure> {
-        let last = BackupDir::read(destination)?.newest_path();
-        let headers = self.local_headers(local, last.as_deref().and_then(Sidecar::read))?;
-        if known_etag == headers.etag.as_deref() {
-            return Ok(None);
-        }
-        let target = destination.target(headers.taken_at);
-        if local.has_file(&target) {
-            let text = "the backup would replace a file of its database: give -o another name";
-            return Err(Failure::usage(text));
-        }
-        part.check_target(&target, self.spec)?;
-        let copy = |write: ChunkSink<'_>| self.write_local(local, (self.terminal, true), write);
-        let written = self.fill(part, 0, destination, copy)?;
+    /// Warns if the backup with these `headers` does not continue the series of the `last` one.
+    pub(super) fn warn_of_new_series(&self, headers: &BackupHeaders, last: &Path) {
         let is_other = |old: Sidecar| old.data_version().cluster != headers.version.cluster;
-        if let Some(last) = last.filter(|last| Sidecar::read(last).is_some_and(is_other)) {
+        if Sidecar::read(last).is_some_and(is_other) {
             warn(format_args!(
                 "{} seems to have been replaced, emptied or rolled back since {}, so the earlier \
                  backups stay until you remove them. If its application does that regularly, add \
                  --assume-same",
-                local.name,
+                self.name,
                 last.display()
             ));
         }
-        Ok(Some((headers, written)))
     }
 
-    /// `last` describes the newest backup so far.
-    fn local_headers(
+    /// Describes the backup as a server would. `last` is the newest backup so far. With
+    /// `assumes_same`, its series continues whatever has happened to the file.
+    pub(super) fn headers(
         &self,
-        local: &LocalBackup,
-        last: Option<Sidecar>,
+        last: Option<&Path>,
+        assumes_same: bool,
     ) -> Result<BackupHeaders, Failure> {
-        let (pages, spec) = (&local.copy.pages, self.spec);
-        let content = pages.content_sum().map_err(|error| local.failure(&error))?;
+        let last = last.and_then(Sidecar::read);
+        let (pages, spec) = (&self.copy.pages, self.spec);
+        let content = pages.content_sum().map_err(|error| self.failure(&error))?;
         let form = json!([name_of(&spec.format), spec.vacuum, spec.compress, spec.tables]);
         let form = crc32c::crc32c(form.to_string().as_bytes());
-        let file = SourceState::read(&local.copy, self.recipients);
+        let file = SourceState::read(&self.copy, self.recipients);
         let continued = last.filter(|last| {
-            self.options.assume_same && last.facts.source_file.is_some() || file.continues(last)
+            assumes_same && last.facts.source_file.is_some() || file.continues(last)
         });
         let series = continued.map_or_else(
             || format!("{:016x}", os::random_u64()),
@@ -122,33 +112,35 @@ impl BackupRequest<'_> {
         })
     }
 
-    /// Passes the backup to `write`. `is_verified_later` means that the caller checks the result.
-    pub(super) fn write_local(
+    /// Whether the backup has the pages of the file, so that a check of it covers the file too.
+    pub(super) fn keeps_pages(&self) -> bool {
+        !self.spec.vacuum && self.spec.format != BackupFileFormat::Sql
+    }
+
+    /// Passes the backup to `write`. With `checks_file`, a damaged file is refused first.
+    pub(super) fn write(
         &self,
-        local: &LocalBackup,
-        (terminal, is_verified_later): (Terminal, bool),
+        checks_file: bool,
+        terminal: Terminal,
         write: ChunkSink<'_>,
     ) -> Result<Downloaded, Failure> {
-        let has_same_pages = !self.spec.vacuum && self.spec.format != BackupFileFormat::Sql;
-        if !(self.options.no_verify || is_verified_later && has_same_pages) {
-            let checked = load::examine_structure(local.copy.pages.path());
-            checked.map_err(|error| inspect::load_failure(&local.name, error))?;
+        if checks_file {
+            let checked = load::examine_structure(self.copy.pages.path());
+            checked.map_err(|error| inspect::load_failure(&self.name, error))?;
         }
-        let mut source = self.open_local(&local.copy).map_err(|error| local.failure(&error))?;
+        let mut source = self.open().map_err(|error| self.failure(&error))?;
         download::copy_stream(&mut source, (None, &[]), self.spec, terminal, write).map_err(
             |error| match error {
                 DownloadError::Failed(failure) => failure,
                 DownloadError::Truncated(_, reason) | DownloadError::DeltaMismatch(reason) => {
-                    local.failure(&io::Error::other(reason))
+                    self.failure(&io::Error::other(reason))
                 }
             },
         )
     }
 
-    fn open_local(
-        &self,
-        FileCopy { pages, record, .. }: &FileCopy,
-    ) -> io::Result<Box<dyn Read + Send>> {
+    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        let FileCopy { pages, record, .. } = &self.copy;
         let plain: Box<dyn Read + Send> = if self.spec.format == BackupFileFormat::Sql {
             let tables = self.spec.tables.clone();
             let selection =
@@ -167,11 +159,9 @@ impl BackupRequest<'_> {
         };
         Ok(if self.spec.compress { Box::new(compress::compress(plain)?) } else { plain })
     }
-}
 
-impl LocalBackup {
     /// Whether `path` is the database or one of its journals.
-    fn has_file(&self, path: &Path) -> bool {
+    pub(super) fn has_file(&self, path: &Path) -> bool {
         let in_real_dir = os::parent_dir(path)
             .canonicalize()
             .map(|dir| dir.join(path.file_name().unwrap_or_default()));

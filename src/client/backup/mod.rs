@@ -22,6 +22,7 @@
 //! | temp_names  | safe temporary names in shared directories                      |
 //! | run         | the steps of one backup                                         |
 //! | fetch       | the request and its retries                                     |
+//! | headers     | what the source reports about a backup                          |
 //! | local_file  | `--in`, which reads an application's file instead               |
 //! | source_file | tells whether that file has been replaced                       |
 //! | report      | the sidecar and the summary                                     |
@@ -34,6 +35,7 @@ mod destination;
 mod download;
 mod encryptor;
 mod fetch;
+mod headers;
 mod leader;
 mod local_file;
 mod options;

@@ -9,7 +9,8 @@ use indicatif::DecimalBytes;
 use serde_json::{Value, json};
 
 use super::download::Downloaded;
-use super::fetch::{BackupHeaders, BackupRequest};
+use super::fetch::BackupRequest;
+use super::headers::BackupHeaders;
 use super::retention::PrunedFiles;
 use super::source::BackupFileFormat;
 use crate::client::command_line::values::name_of;

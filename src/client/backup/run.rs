@@ -21,15 +21,17 @@ use serde_json::json;
 
 use super::delta::DeltaBase;
 use super::destination::{BackupOutput, DirLock, FileDestination, PartFile, open_pipe};
-use super::download::{self, ChunkSink, DownloadError};
+use super::download::{self, ChunkSink, DownloadError, Downloaded};
 use super::encryptor::{self, BackupEncryptor};
-use super::fetch::{ATTEMPTS, BackupRequest, no_such_table, truncated};
+use super::fetch::{ATTEMPTS, BackupRequest, truncated};
+use super::headers::BackupHeaders;
+use super::local_file::LocalBackup;
 use super::options::SharedBackupOptions;
 use super::preserve::{ExistingFile, PreserveReason, PreservedFile};
 use super::recovery::how_to_restore;
 use super::report::{FinishedBackup, pruning_summary};
 use super::retention::{BackupDir, PrunedFiles};
-use super::source::{BackupFileFormat, BackupSpec};
+use super::source::{BackupFileFormat, BackupSpec, no_such_table};
 use crate::client::failure::{Failure, Status};
 use crate::client::input::inspect::{self, CheckDepth, VerifiedFile};
 use crate::client::input::sidecar::Sidecar;
@@ -102,8 +104,8 @@ impl BackupRequest<'_> {
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
         let terminal = Terminal { is_quiet };
         if let Some(path) = &self.options.input {
-            let local = self.copy_input(path)?;
-            let copy = |write: ChunkSink<'_>| self.write_local(&local, (terminal, false), write);
+            let local = LocalBackup::take(path, self.spec, self.recipients, self.terminal)?;
+            let copy = |write: ChunkSink<'_>| local.write(!self.options.no_verify, terminal, write);
             return download::pack(self.spec, write, copy).map(drop);
         }
         self.check_tables()?;
@@ -144,7 +146,7 @@ impl BackupRequest<'_> {
                 Err(reason) => self.abandon_delta(reason),
             }
         }
-        let Some((headers, mut downloaded)) = self.download(&mut part, destination, last)? else {
+        let Some((headers, mut downloaded)) = self.obtain(&mut part, destination, last)? else {
             let (path, sidecar) = known.expect("only what is known is unchanged");
             return self.finish_unchanged(destination, &path, &sidecar, output);
         };
@@ -190,6 +192,38 @@ impl BackupRequest<'_> {
         self.warn_if_writes_lost(&backups, &done);
         done.warn_of_index_damage();
         self.finish(destination, &done, &sidecar, preserved.as_deref(), output)
+    }
+
+    /// Writes the backup of the cluster, or of the file of `--in`, into `part`. Returns `None` if
+    /// the `known` backup is still current.
+    fn obtain(
+        &mut self,
+        part: &mut PartFile,
+        destination: &FileDestination,
+        known: Option<&Sidecar>,
+    ) -> Result<Option<(BackupHeaders, Downloaded)>, Failure> {
+        let Some(path) = &self.options.input else {
+            return self.download(part, destination, known);
+        };
+        let local = LocalBackup::take(path, self.spec, self.recipients, self.terminal)?;
+        let last = BackupDir::read(destination)?.newest_path();
+        let headers = local.headers(last.as_deref(), self.options.assume_same)?;
+        if known.and_then(Sidecar::etag) == headers.etag.as_deref() {
+            return Ok(None);
+        }
+        let target = destination.target(headers.taken_at);
+        if local.has_file(&target) {
+            let text = "the backup would replace a file of its database: give -o another name";
+            return Err(Failure::usage(text));
+        }
+        part.check_target(&target, self.spec)?;
+        let checks_file = !self.options.no_verify && !local.keeps_pages();
+        let copy = |write: ChunkSink<'_>| local.write(checks_file, self.terminal, write);
+        let written = self.fill(part, 0, destination, copy)?;
+        if let Some(last) = last {
+            local.warn_of_new_series(&headers, &last);
+        }
+        Ok(Some((headers, written)))
     }
 
     /// Prunes and reports after a new backup.

@@ -17,6 +17,7 @@ use crate::client::failure::Failure;
 use crate::client::file_ending::{FileEnding, NamedCompression};
 use crate::engine::check::load::LoadError;
 use crate::engine::check::upload;
+use crate::engine::export::dump::UnknownTable;
 
 /// The format of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -202,6 +203,10 @@ pub(super) fn is_dump(start: &[u8]) -> bool {
     let mut lines = start.splitn(2, |byte| *byte == b'\n');
     let first = lines.next().filter(|line| line.starts_with(TEXT_ENCODING));
     first.and(lines.next()).unwrap_or(start).starts_with(TEXT_START)
+}
+
+pub(super) fn no_such_table(name: &str) -> Failure {
+    Failure::refused(UnknownTable(name.to_owned()).to_string())
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use crate::client::failure::{Failure, Status};
 use crate::client::point_in_time::{ArchiveOptions, temp_dir_in};
-use crate::client::restore::RestoreCommand;
 use crate::client::restore::destination::RestoreDestination;
 use crate::client::restore::marker::{RestoreGoal, RestoreMarker};
+use crate::client::restore::{RestoreCommand, restore_missing};
 use crate::client::session::Session;
 use crate::client::targets::stored_tree::StoredTree;
 use crate::common::os::{self, fs};
@@ -108,12 +108,7 @@ fn restore(root: &mut RootOptions, session: &mut Session) -> Result<(), Failure>
         }
     }
     let Some(first) = sources.first() else { return Ok(()) };
-    match RestoreCommand::restore_missing(
-        &sources,
-        &root.path,
-        restore_advice(first, &root.path),
-        session,
-    ) {
+    match restore_missing(&sources, &root.path, restore_advice(first, &root.path), session) {
         // Another `protect` on the same volume has been quicker.
         Err(failure) if failure.status == Status::Refused && fs::is_present(&root.path) => Ok(()),
         // Damage that only the integrity check finds may have been uploaded since the last check.

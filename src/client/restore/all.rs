@@ -9,7 +9,9 @@ use std::path::{Component, Path};
 
 use super::marker::{RestoreGoal, RestoreMarker};
 use super::replace_file::{FileReplacement, OnExisting};
-use super::{RestoreCommand, UploadOptions, output_sidecar};
+use super::source::{RestoreSource, SourceKind};
+use super::to_file::FileRestore;
+use super::{RestoreCommand, output_sidecar};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::screen::message;
 use crate::client::point_in_time::{PointInTimeOptions, config_file};
@@ -97,11 +99,11 @@ impl RestoreCommand {
         for name in chosen {
             let file = dir.join(name);
             let rehearsed =
-                self.for_member(name, &tree.0[*name], dir, session).and_then(|command| {
+                self.locate_member(name, &tree.0[*name], dir, session).and_then(|past| {
                     if !sidecar::is_at(&file) {
-                        FileReplacement::prepare(&file, self.on_existing(), command.own_dirs)?;
+                        FileReplacement::prepare(&file, self.on_existing(), own_dirs(name))?;
                     }
-                    command.fetch_temporary(session).map(drop)
+                    self.member_source(&past).fetch_temporary(session).map(drop)
                 });
             if let Err(failure) = rehearsed {
                 print_error(format_args!("{}: {failure}", file.display()));
@@ -188,24 +190,30 @@ impl RestoreCommand {
         dir: &Path,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let (command, file) = (self.for_member(name, copies, dir, session)?, dir.join(name));
+        let (past, file) = (self.locate_member(name, copies, dir, session)?, dir.join(name));
         output_sidecar::move_away_from(&file)
             .map_err(|error| Failure::unwritable(&file, &error))?;
-        command.restore_to_file(&file, Some(self.on_existing()), session)
+        let restore = FileRestore::new(&file, Some(self.on_existing()), own_dirs(name));
+        restore.run(&self.member_source(&past), self.common.json, session)
+    }
+
+    fn member_source<'s>(&'s self, past: &'s PointInTimeOptions) -> RestoreSource<'s> {
+        let kind = self.pin.as_ref().map_or(SourceKind::State, SourceKind::Pin);
+        RestoreSource::new(kind, past, self.check())
     }
 
     fn on_existing(&self) -> OnExisting {
         if self.replace { OnExisting::Replace } else { OnExisting::Refuse }
     }
 
-    /// Returns the command that restores one database.
-    fn for_member(
+    /// Returns the options that select the targets and the point in time of one database.
+    fn locate_member(
         &self,
         name: &str,
         copies: &[(String, FoundDatabase)],
         dir: &Path,
         session: &Session,
-    ) -> Result<Self, Failure> {
+    ) -> Result<PointInTimeOptions, Failure> {
         let (below, file) = (Path::new(name), dir.join(name));
         let is_link = |part: &Path| !part.is_empty() && fs::read_link(dir.join(part)).is_ok();
         let is_plain = name.split('/').count() == below.components().count()
@@ -228,14 +236,13 @@ impl RestoreCommand {
             advice!("quorlite restore --from {} -o {} --replace", urls[0], absolute(&file));
         let keys = session.client.settings().identity_files.iter();
         let advised = advised.and(keys.map(|key| advice!("--identity {}", key.display())));
-        Ok(Self {
-            past: PointInTimeOptions::for_targets(&urls, self.past.time(), advised),
-            pin: self.pin.clone(),
-            common: UploadOptions { yes: true, ..self.common },
-            own_dirs: below.components().count(),
-            ..Self::default()
-        })
+        Ok(PointInTimeOptions::for_targets(&urls, self.past.time(), advised))
     }
+}
+
+/// How many directories of the database `name` may be created under any name.
+fn own_dirs(name: &str) -> usize {
+    Path::new(name).components().count()
 }
 
 /// Fails if any of `count` databases has failed, with one of their statuses.

@@ -15,8 +15,8 @@ impl RestoreCommand {
         into: &ApplicationFile,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        if let Some(name) = &self.new_name {
-            self.check_new_name(name, Some(into), session)?;
+        if let Some(table) = self.new_table(Some(into)) {
+            table.check(session)?;
         }
         let (fetched, _dir);
         let (file, moment) = match &self.file {
@@ -26,18 +26,14 @@ impl RestoreCommand {
             Some(path) => (LocalDatabase::intact(path, session)?, None),
             None => {
                 self.past.origin.require_target("--into without a backup file")?;
-                (fetched, _dir) = self.fetch_temporary(session)?;
+                (fetched, _dir) = self.source().fetch_temporary(session)?;
                 let open = CheckedInput::from_argument;
                 let mut file = LocalDatabase::unverified(&fetched.path, open, session)?;
                 file.name.clone_from(&fetched.name);
                 (file, fetched.moment)
             }
         };
-        match &self.new_name {
-            Some(name) => self.restore_as(name, &file, Some(into), session),
-            None => self
-                .restore_tables(&TableRestore { file: &file, moment, into: Some(into) }, session),
-        }
+        self.restore_tables(&TableRestore { file: &file, moment, into: Some(into) }, session)
     }
 
     /// Copies the file for a plan. A backup file is the user's own choice, and records no descent.

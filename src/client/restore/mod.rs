@@ -63,24 +63,23 @@ use self::describe::{DryRunReport, FileTime};
 use self::dump::{diagnose_refusal, hint};
 use self::live::LiveSummary;
 use self::replace_file::OnExisting;
-use self::source::FetchedFile;
+use self::source::{FetchedFile, RestoreSource, SourceCheck, SourceKind};
 use self::stored_settings::{SettingsOptions, SettingsPlan};
 use self::table::TableRestore;
-use self::upload::SentUpload;
+use self::to_file::FileRestore;
 use super::application_file::ApplicationFile;
-use super::connection::SideEffect;
-use super::failure::{Failure, Status};
+use super::failure::Failure;
 use super::input::inspect::{self, VerifiedFile};
 use super::input::local::{self, LocalDatabase, OnBrokenIndex};
 use super::input::{CheckedInput, Provenance};
 use super::point_in_time::PointInTimeOptions;
-use super::sender::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use crate::common::util::target_url::url_in;
 use crate::engine::check::upload::Kind;
 use crate::recovery::restore::PinName;
 
 pub(super) use boot::BootCommand;
+pub(super) use to_file::restore_missing;
 pub(super) use undo::UndoCommand;
 
 /// Help text below the options of `restore`.
@@ -129,9 +128,6 @@ pub(super) struct RestoreCommand {
     #[arg(long, requires = "output")]
     #[arg(conflicts_with_all = ["file", "before", "timeline", "skipped", "newest_copy", "reindex", "offline"])]
     all: bool,
-    /// For a file of `--all`: how many of its directories may be created under any name.
-    #[arg(skip)]
-    own_dirs: usize,
     /// Describe the file and how it differs from the live database; change nothing, but exit with
     /// the status that the restore would have
     #[arg(long, conflicts_with_all = ["no_verify", "yes"])]
@@ -218,8 +214,8 @@ impl RestoreCommand {
         if let Some(path) = &self.into {
             return self.restore_into(&ApplicationFile::open(path)?, session);
         }
-        if let Some(name) = &self.new_name {
-            self.check_new_name(name, None, session)?;
+        if let Some(table) = self.new_table(None) {
+            table.check(session)?;
         }
         if let Some(file) = self.file.as_ref().filter(|_| self.output.is_none()) {
             return self.restore(file, None, session);
@@ -234,13 +230,10 @@ impl RestoreCommand {
             if self.dry_run {
                 return Err(Failure::usage("--dry-run cannot be used with -o, except with --all"));
             }
-            return self.restore_to_file(
-                name,
-                self.replace.then_some(OnExisting::Replace),
-                session,
-            );
+            let restore = FileRestore::new(name, self.replace.then_some(OnExisting::Replace), 0);
+            return restore.run(&self.source(), self.common.json, session);
         }
-        let fetched = self.fetch(None, session)?;
+        let fetched = self.source().fetch(None, session)?;
         let mut settings = SettingsPlan::default();
         if fetched.is_from_target && !self.offline {
             let (origin, backup) = (&self.past.origin, (&fetched.ancestry, fetched.settings));
@@ -249,6 +242,38 @@ impl RestoreCommand {
         session.load_parameters = Some(settings.load_parameters.clone());
         self.restore(&fetched.path, Some(&fetched), session)?;
         settings.finish(session)
+    }
+
+    /// The options that select a kind of source exclude each other.
+    fn source(&self) -> RestoreSource<'_> {
+        let kind = match (&self.file, &self.pin) {
+            (Some(file), _) => SourceKind::File(file),
+            (None, Some(pin)) => SourceKind::Pin(pin),
+            (None, None) if self.newest_copy => SourceKind::NewestBackup,
+            (None, None) => SourceKind::State,
+        };
+        RestoreSource::new(kind, &self.past, self.check()).offline_if(self.offline)
+    }
+
+    fn check(&self) -> SourceCheck {
+        match (self.common.no_verify, self.reindex) {
+            (true, _) => SourceCheck::Skipped,
+            (false, true) => SourceCheck::Reindex,
+            (false, false) => SourceCheck::Strict,
+        }
+    }
+
+    fn restore_to_stdout(&self, session: &mut Session) -> Result<(), Failure> {
+        let needing_a_file = [
+            (self.all, "--all"),
+            (self.replace, "--replace"),
+            (self.dry_run, "--dry-run"),
+            (self.common.json, "--json"),
+        ];
+        if let Some((_, option)) = needing_a_file.iter().find(|(is_given, _)| *is_given) {
+            return Err(Failure::usage(format!("{option} cannot be used with -o -")));
+        }
+        to_file::write_to_stdout(&self.source(), session)
     }
 
     fn settings_options(&self) -> SettingsOptions {
@@ -268,10 +293,6 @@ impl RestoreCommand {
         Ok(())
     }
 
-    fn on_broken_index(&self) -> OnBrokenIndex {
-        if self.reindex { OnBrokenIndex::Reindex } else { OnBrokenIndex::Refuse }
-    }
-
     /// Performs the action that the options select, other than `-o`. `fetched` describes `file` if
     /// the client has fetched it.
     fn restore(
@@ -281,12 +302,9 @@ impl RestoreCommand {
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.tables.is_empty() {
-            let mut local = LocalDatabase::verified(file, self.on_broken_index(), session)?;
+            let mut local = LocalDatabase::verified(file, self.check().on_broken_index(), session)?;
             local.name = fetched.map_or(local.name, |fetched| fetched.name.clone());
             self.plan_settings(&local.provenance, session)?;
-            if let Some(name) = &self.new_name {
-                return self.restore_as(name, &local, None, session);
-            }
             let moment = fetched.and_then(|file| file.moment);
             return self
                 .restore_tables(&TableRestore { file: &local, moment, into: None }, session);
@@ -319,7 +337,7 @@ impl RestoreCommand {
         let mut verified = if self.replace {
             Some(self.verify_whole(&source, session)?)
         } else {
-            self.common.verify(&source, self.on_broken_index(), session)?
+            self.common.verify(&source, self.check().on_broken_index(), session)?
         };
         if let Some(text) =
             verified.as_mut().filter(|file| self.replace && file.kind == Kind::Script)
@@ -339,7 +357,7 @@ impl RestoreCommand {
             upload::send(session, &upload::named_restore_route(&source), &source)?
         };
         let bytes = sent.bytes;
-        let written = parse_upload_response(sent, &source, kind).map_err(|failure| {
+        let written = upload::parse_response(sent, &source, kind).map_err(|failure| {
             if lacks_rows { diagnose_refusal(failure, &source, session) } else { failure }
         })?;
         let done = FinishedUpload { verb: "restored", bytes, written, kind, started };
@@ -353,7 +371,7 @@ impl RestoreCommand {
         session: &Session,
     ) -> Result<VerifiedFile, Failure> {
         let path = source.path().expect("a stream is spooled");
-        local::check_reindexed(&source.name, path, self.on_broken_index(), session.terminal)
+        local::check_reindexed(&source.name, path, self.check().on_broken_index(), session.terminal)
             .map_err(|failure| hint(failure, source))
     }
 
@@ -497,34 +515,4 @@ fn confirm_replacement(
         None => format!("This replaces the database of {node}{live} with {name}."),
     };
     super::session::confirm(&question)
-}
-
-/// Parses the response and returns the changes made by SQL text.
-fn parse_upload_response(
-    sent: SentUpload,
-    source: &CheckedInput,
-    kind: Option<Kind>,
-) -> Result<Value, Failure> {
-    let received = ResponseBody::from_success(sent.response, SideEffect::Some);
-    let received = received.map_err(|failure| upload::explain(failure, source))?;
-    let results = received.results().map_err(|failure| upload::explain(failure, source))?;
-    let mut written = Value::Null;
-    for outcome in &results.results {
-        match outcome {
-            StatementReply::Failed(error) => {
-                let is_database = kind == Some(Kind::Database);
-                let status = if is_database { Status::BadFile } else { Status::Refused };
-                let text = format!("{}: {error}; nothing of it was kept", source.name);
-                return Err(Failure::new(status, text));
-            }
-            StatementReply::WriteCounts(done) if done.rows_affected.is_some() => {
-                written = json!({
-                    "last_insert_id": done.last_insert_id,
-                    "rows_affected": done.rows_affected,
-                });
-            }
-            StatementReply::WriteCounts(_) | StatementReply::Rows(_) => {}
-        }
-    }
-    Ok(written)
 }

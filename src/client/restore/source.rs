@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::RestoreCommand;
+use super::stored_settings;
 use crate::client::failure::Failure;
 use crate::client::input::local::{self, OnBrokenIndex};
 use crate::client::input::{CheckedInput, inspect};
-use crate::client::point_in_time::{FoundState, OutputFile, temp_dir_in};
+use crate::client::point_in_time::{FoundState, OutputFile, PointInTimeOptions, temp_dir_in};
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::common::os::fs::File;
 use crate::engine::files::lineage::Lineage;
-use crate::recovery::restore::{Point, RestorePurpose, RestoredFile, SourceSettings};
+use crate::recovery::restore::{PinName, Point, RestorePurpose, RestoredFile, SourceSettings};
 
 /// A temporary file that was fetched from a backup target or from the cluster.
 pub(super) struct FetchedFile {
@@ -49,23 +49,85 @@ impl FetchedFile {
     }
 }
 
-impl RestoreCommand {
-    /// Fetches the source that the options specify. Without an `output`, the file is meant for the
-    /// cluster.
+/// Which kind of source the user has named.
+#[derive(Clone, Copy)]
+pub(super) enum SourceKind<'s> {
+    File(&'s Path),
+    Pin(&'s PinName),
+    NewestBackup,
+    /// The state at the requested time, or the newest one.
+    State,
+}
+
+/// How a source is checked once it has been fetched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SourceCheck {
+    Strict,
+    /// Broken indexes are rebuilt.
+    Reindex,
+    /// A file that is not meant for the cluster may be damaged.
+    Skipped,
+}
+
+impl SourceCheck {
+    pub(super) fn on_broken_index(self) -> OnBrokenIndex {
+        if self == Self::Reindex { OnBrokenIndex::Reindex } else { OnBrokenIndex::Refuse }
+    }
+}
+
+/// The backup or state that a restore reads, which can be fetched into a temporary file.
+pub(super) struct RestoreSource<'s> {
+    kind: SourceKind<'s>,
+    past: &'s PointInTimeOptions,
+    check: SourceCheck,
+    /// Whether the server must not be contacted.
+    is_offline: bool,
+}
+
+impl<'s> RestoreSource<'s> {
+    pub(super) fn new(
+        kind: SourceKind<'s>,
+        past: &'s PointInTimeOptions,
+        check: SourceCheck,
+    ) -> Self {
+        Self { kind, past, check, is_offline: false }
+    }
+
+    pub(super) fn offline_if(self, is_offline: bool) -> Self {
+        Self { is_offline, ..self }
+    }
+
+    pub(super) fn is_verified(&self) -> bool {
+        self.check != SourceCheck::Skipped
+    }
+
+    /// Returns the settings that the sidecar of `fetched` records.
+    pub(super) fn sidecar_settings(
+        &self,
+        fetched: &FetchedFile,
+        session: &mut Session,
+    ) -> Result<SourceSettings, Failure> {
+        if !fetched.is_from_target {
+            return Ok(fetched.settings);
+        }
+        let backup = (&fetched.ancestry, fetched.settings);
+        stored_settings::for_sidecar(&self.past.origin, backup, session)
+    }
+
+    /// Without an `output`, the file is meant for the cluster.
     pub(super) fn fetch(
         &self,
         output: Option<&OutputFile<'_>>,
         session: &mut Session,
     ) -> Result<FetchedFile, Failure> {
-        if let Some((file, output)) = self.file.as_ref().zip(output) {
+        if let (SourceKind::File(file), Some(output)) = (self.kind, output) {
             return self.unpack(file, output, session);
         }
-        if self.offline {
+        if self.is_offline {
             self.past.origin.check_offline()?;
         }
-        let is_backup = self.newest_copy
-            || self.pin.is_some()
-            || !self.reindex && self.past.means_backup(session)?;
+        let is_backup = matches!(self.kind, SourceKind::NewestBackup | SourceKind::Pin(_))
+            || self.check != SourceCheck::Reindex && self.past.means_backup(session)?;
         let fetched = if is_backup {
             self.fetch_backup(output, session)
         } else {
@@ -86,7 +148,7 @@ impl RestoreCommand {
     fn purpose(&self, output: Option<&OutputFile<'_>>) -> RestorePurpose {
         match output {
             None => RestorePurpose::Cluster,
-            Some(_) if self.common.no_verify => RestorePurpose::Unverified,
+            Some(_) if self.check == SourceCheck::Skipped => RestorePurpose::Unverified,
             Some(_) => RestorePurpose::File,
         }
     }
@@ -102,13 +164,15 @@ impl RestoreCommand {
             (CheckedInput::from_argument(file, session)?.spooled()?, session.terminal);
         let (name, plain) = (&input.name, input.path().expect("a stream is spooled"));
         let (_, settings) = input.provenance.settings(session)?;
-        let verified = if self.common.no_verify {
-            inspect::check_header(name, plain, terminal)?
-        } else if self.reindex {
-            local::check_reindexed(name, plain, OnBrokenIndex::Reindex, terminal)?
-        } else {
-            inspect::examine_to_depth(name, plain, inspect::CheckDepth::Structure, terminal)?
-                .loadable()?
+        let verified = match self.check {
+            SourceCheck::Skipped => inspect::check_header(name, plain, terminal)?,
+            SourceCheck::Reindex => {
+                local::check_reindexed(name, plain, OnBrokenIndex::Reindex, terminal)?
+            }
+            SourceCheck::Strict => {
+                inspect::examine_to_depth(name, plain, inspect::CheckDepth::Structure, terminal)?
+                    .loadable()?
+            }
         };
         let (dir, temp_dir) = temp_dir_in(&output.build_dir())?;
         let path = dir.join("copy.db");
@@ -133,13 +197,10 @@ impl RestoreCommand {
         output: Option<&OutputFile<'_>>,
         session: &mut Session,
     ) -> Result<FetchedFile, Failure> {
-        let (path, backup, temp_dir) = self.past.full_backup(
-            self.pin.as_ref(),
-            self.newest_copy,
-            self.purpose(output),
-            output,
-            session,
-        )?;
+        let pin = if let SourceKind::Pin(pin) = self.kind { Some(pin) } else { None };
+        let may_fall_back = matches!(self.kind, SourceKind::NewestBackup);
+        let (path, backup, temp_dir) =
+            self.past.full_backup(pin, may_fall_back, self.purpose(output), output, session)?;
         Ok(FetchedFile {
             path,
             name: backup.location,
@@ -158,12 +219,12 @@ impl RestoreCommand {
         output: Option<&OutputFile<'_>>,
         session: &mut Session,
     ) -> Result<FetchedFile, Failure> {
-        let state = self.past.locate(self.offline, session)?;
+        let state = self.past.locate(self.is_offline, session)?;
         let state = state.expect("a file is required without a moment");
         let (point, ancestry) = (state.point(), self.past.lineage(&state, session)?);
         if let FoundState::Archive(state) = &state
             && output.is_none()
-            && !self.offline
+            && !self.is_offline
         {
             state.require_cluster(session)?;
         }
@@ -173,7 +234,7 @@ impl RestoreCommand {
         };
         let dir = output.map_or_else(inspect::temp_file_dir, OutputFile::build_dir);
         let (path, temp_dir, protected) =
-            state.build(&dir, self.purpose(output), self.on_broken_index(), session)?;
+            state.build(&dir, self.purpose(output), self.check.on_broken_index(), session)?;
         Ok(FetchedFile {
             path,
             name: point.state_name(self.past.time()),

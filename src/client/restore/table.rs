@@ -16,6 +16,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::same_rows::SameRows;
+use super::table_copy::{Approval, NewTable};
 use super::{RestoreCommand, upload};
 use crate::client::application_file::{ApplicationFile, place_of};
 use crate::client::connection::SideEffect;
@@ -57,7 +58,31 @@ pub(super) struct TableRestore<'r> {
 }
 
 impl RestoreCommand {
+    /// Returns `None` without `--as`.
+    pub(super) fn new_table<'t>(
+        &'t self,
+        into: Option<&'t ApplicationFile>,
+    ) -> Option<NewTable<'t>> {
+        self.new_name.as_ref().map(|name| NewTable::new(name, &self.tables, into))
+    }
+
     pub(super) fn restore_tables(
+        &self,
+        restore: &TableRestore<'_>,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let Some(table) = self.new_table(restore.into) else {
+            return self.restore_in_place(restore, session);
+        };
+        let approval = match (self.dry_run, self.common.yes) {
+            (true, _) => Approval::DryRun,
+            (false, true) => Approval::Given,
+            (false, false) => Approval::Ask,
+        };
+        table.create(restore.file, approval, self.common.json, session)
+    }
+
+    fn restore_in_place(
         &self,
         restore: &TableRestore<'_>,
         session: &mut Session,

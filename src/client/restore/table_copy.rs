@@ -8,7 +8,7 @@ use std::io::{self, Read, Write as _};
 
 use serde_json::json;
 
-use super::{RestoreCommand, upload};
+use super::upload;
 use crate::client::application_file::{ApplicationFile, place_of};
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
@@ -25,15 +25,37 @@ use crate::recovery::revert::DroppedTables;
 /// Prefixes of the names that SQLite and Quorlite use for their own tables.
 const RESERVED_PREFIXES: [&str; 2] = ["sqlite_", "quorlite_"];
 
-impl RestoreCommand {
+/// Whether the table is created after its preview.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Approval {
+    DryRun,
+    /// The user is asked, if there is a terminal.
+    Ask,
+    Given,
+}
+
+/// The table of `--as`, which receives the old rows of the table of `--table`.
+pub(super) struct NewTable<'t> {
+    name: &'t str,
+    /// All values of `--table`. [`Self::check`] accepts only one.
+    tables: &'t [String],
+    /// `None` for the cluster.
+    into: Option<&'t ApplicationFile>,
+}
+
+impl<'t> NewTable<'t> {
+    pub(super) fn new(
+        name: &'t str,
+        tables: &'t [String],
+        into: Option<&'t ApplicationFile>,
+    ) -> Self {
+        Self { name, tables, into }
+    }
+
     /// Refuses a request that cannot succeed, before the old state is fetched.
-    pub(super) fn check_new_name(
-        &self,
-        name: &str,
-        into: Option<&ApplicationFile>,
-        session: &mut Session,
-    ) -> Result<(), Failure> {
-        if self.tables.len() > 1 {
+    pub(super) fn check(&self, session: &mut Session) -> Result<(), Failure> {
+        let Self { name, tables, into } = *self;
+        if tables.len() > 1 {
             return Err(Failure::usage(
                 "--as needs exactly one --table; run restore for each table",
             ));
@@ -51,15 +73,15 @@ impl RestoreCommand {
         }
     }
 
-    /// Creates the table `name` with the rows that the table of `--table` has in `file`.
-    pub(super) fn restore_as(
+    /// Creates the table with the rows that the old table has in `file`.
+    pub(super) fn create(
         &self,
-        name: &str,
         file: &LocalDatabase,
-        into: Option<&ApplicationFile>,
+        approval: Approval,
+        prints_json: bool,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let table = &self.tables[0];
+        let (name, table, into) = (self.name, &self.tables[0], self.into);
         let unreadable = |error: io::Error| Failure::bad_file(format!("{}: {error}", file.name));
         let snapshot = Snapshot::open_immutable(&file.path, 0).map_err(unreadable)?;
         let Some(copy) = TableCopy::plan(snapshot, table, name).map_err(unreadable)? else {
@@ -67,19 +89,19 @@ impl RestoreCommand {
             return Err(Failure::refused(text));
         };
         let (rows, definition) = (copy.rows, copy.definition());
-        if self.common.json {
+        if prints_json {
             let line = json!({ "table": table, "as": name, "sql": definition, "rows": rows });
             writeln!(session.output, "{line}")?;
         } else {
             writeln!(session.output, "{definition};\n{}", counted(rows, "row"))?;
         }
         session.output.flush()?;
-        if self.dry_run {
+        if approval == Approval::DryRun {
             return Ok(());
         }
         let description =
             format!("{table} from {} as {name} {}", file.name, place_of(into, session));
-        if !self.common.yes && session::is_interactive()? {
+        if approval == Approval::Ask && session::is_interactive()? {
             session::confirm(&format!("This restores {description}."))?;
         }
         let mut sql = copy.into_script().map_err(unreadable)?;

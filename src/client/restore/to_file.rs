@@ -10,7 +10,8 @@ use serde_json::json;
 
 use super::destination::RestoreDestination;
 use super::replace_file::{FileReplacement, OnExisting};
-use super::{RestoreCommand, access, output_sidecar, stored_settings};
+use super::source::{RestoreSource, SourceCheck, SourceKind};
+use super::{access, output_sidecar};
 use crate::client::failure::Failure;
 use crate::client::input::sidecar;
 use crate::client::point_in_time::{OutputFile, PointInTimeOptions};
@@ -19,67 +20,68 @@ use crate::client::terminal::warn;
 use crate::common::os::{self, fs::File};
 use crate::common::util::advice::Advice;
 
-impl RestoreCommand {
-    /// Restores the newest state at these `targets` in the place of a lost file. `advised` is the command
-    /// that does the same, and has the options for a choice.
-    pub(in crate::client) fn restore_missing(
-        targets: &[String],
-        file: &Path,
-        advised: Advice,
-        session: &mut Session,
-    ) -> Result<(), Failure> {
-        let command = Self {
-            past: PointInTimeOptions::for_targets(targets, None, advised),
-            ..Self::default()
-        };
-        command.restore_to_file(file, Some(OnExisting::Refuse), session)
-    }
+/// Restores the newest state at these `targets` in the place of a lost file. `advised` is the
+/// command that does the same, and has the options for a choice.
+pub(in crate::client) fn restore_missing(
+    targets: &[String],
+    file: &Path,
+    advised: Advice,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    let past = PointInTimeOptions::for_targets(targets, None, advised);
+    let source = RestoreSource::new(SourceKind::State, &past, SourceCheck::Strict);
+    FileRestore::new(file, Some(OnExisting::Refuse), 0).run(&source, false, session)
+}
 
-    /// Writes nothing until the whole state has been built and checked.
-    pub(super) fn restore_to_stdout(&self, session: &mut Session) -> Result<(), Failure> {
-        let needing_a_file = [
-            (self.all, "--all"),
-            (self.replace, "--replace"),
-            (self.dry_run, "--dry-run"),
-            (self.common.json, "--json"),
-        ];
-        if let Some((_, option)) = needing_a_file.iter().find(|(is_given, _)| *is_given) {
-            return Err(Failure::usage(format!("{option} cannot be used with -o -")));
-        }
-        if session.output.is_terminal() {
-            let text =
-                "a database cannot be written to a terminal: use -o FILE, or redirect the output";
-            return Err(Failure::usage(text));
-        }
-        let (fetched, _dir) = self.fetch_temporary(session)?;
-        let failed = |error| Failure::unreadable(&fetched.name, &error);
-        fetched
-            .protected
-            .iter()
-            .try_for_each(|file| file.write_header(&fetched.path))
-            .map_err(failed)?;
-        io::copy(&mut File::open(&fetched.path).map_err(failed)?, &mut session.output)?;
-        Ok(session.output.flush()?)
+/// Writes nothing until the whole state has been built and checked.
+pub(super) fn write_to_stdout(
+    source: &RestoreSource<'_>,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    if session.output.is_terminal() {
+        let text =
+            "a database cannot be written to a terminal: use -o FILE, or redirect the output";
+        return Err(Failure::usage(text));
     }
+    let (fetched, _dir) = source.fetch_temporary(session)?;
+    let failed = |error| Failure::unreadable(&fetched.name, &error);
+    fetched
+        .protected
+        .iter()
+        .try_for_each(|file| file.write_header(&fetched.path))
+        .map_err(failed)?;
+    io::copy(&mut File::open(&fetched.path).map_err(failed)?, &mut session.output)?;
+    Ok(session.output.flush()?)
+}
 
-    /// Fetches the file, gives it its name, writes its sidecar, and reports success. `in_place` is
+/// Writes a restored database to one local path.
+pub(super) struct FileRestore<'n> {
+    name: &'n Path,
     /// `None` for a plain `-o`.
-    pub(super) fn restore_to_file(
+    in_place: Option<OnExisting>,
+    /// For a file of `--all`: how many of its directories may be created under any name.
+    own_dirs: usize,
+}
+
+impl<'n> FileRestore<'n> {
+    pub(super) fn new(name: &'n Path, in_place: Option<OnExisting>, own_dirs: usize) -> Self {
+        Self { name, in_place, own_dirs }
+    }
+
+    /// Fetches the file, gives it its name, writes its sidecar, and reports success.
+    pub(super) fn run(
         &self,
-        name: &Path,
-        in_place: Option<OnExisting>,
+        source: &RestoreSource<'_>,
+        prints_json: bool,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let prepare = |on_existing| FileReplacement::prepare(name, on_existing, self.own_dirs);
+        let Self { name, in_place, own_dirs } = *self;
+        let prepare = |on_existing| FileReplacement::prepare(name, on_existing, own_dirs);
         let mut replacement = in_place.map(prepare).transpose()?;
         let new_path = replacement.as_ref().map_or(name, |file| &file.new_path).to_owned();
         let output = OutputFile::new(&new_path)?;
-        let fetched = self.fetch(Some(&output), session)?;
-        let mut settings = fetched.settings;
-        if fetched.is_from_target {
-            let backup = (&fetched.ancestry, settings);
-            settings = stored_settings::for_sidecar(&self.past.origin, backup, session)?;
-        }
+        let fetched = source.fetch(Some(&output), session)?;
+        let settings = source.sidecar_settings(&fetched, session)?;
         let failed = |error| Failure::unwritable(name, &error);
         if let Some(protected) = &fetched.protected {
             protected.write_header(&fetched.path).map_err(failed)?;
@@ -108,7 +110,7 @@ impl RestoreCommand {
         let time = fetched.time.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
         let facts = sidecar::BackupFacts {
             taken_at: time.map(sidecar::format_time),
-            is_verified: !self.common.no_verify,
+            is_verified: source.is_verified(),
             origin: fetched.ancestry,
             settings,
             ..sidecar::BackupFacts::default()
@@ -116,15 +118,12 @@ impl RestoreCommand {
         if let Err(error) = output_sidecar::write(file, facts, replacement.is_some()) {
             warn(format_args!("cannot write the sidecar {}.json: {error}", file.display()));
         }
-        if self.common.json {
+        if prints_json {
             report["file"] = json!(name.to_string_lossy());
             writeln!(session.output, "{report}")?;
         }
-        let outcome = if self.common.no_verify {
-            "written, but not verified"
-        } else {
-            "written and verified"
-        };
+        let outcome =
+            if source.is_verified() { "written and verified" } else { "written, but not verified" };
         session.terminal.remark(format_args!("{}: {outcome}", name.display()));
         Ok(())
     }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
 
 use super::dump;
 use super::stored_settings::{SettingsOptions, SettingsPlan};
@@ -17,10 +18,12 @@ use crate::client::connection::{
 };
 use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
+use crate::client::sender::results::{ResponseBody, StatementReply};
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, print_error};
 use crate::common::util::error_code::{ErrorCode, WARNING_HEADER};
 use crate::common::util::streams;
+use crate::engine::check::upload::Kind;
 
 /// Maximum time for a server to check a file and replicate it to a quorum. A terabyte takes some
 /// hours on a slow disk.
@@ -108,6 +111,36 @@ pub(in crate::client) fn transfer(
         print_error(client.settings().aim_sentence(warning));
     }
     Ok(SentUpload { response, bytes })
+}
+
+/// Parses the response and returns the changes made by SQL text.
+pub(super) fn parse_response(
+    sent: SentUpload,
+    source: &CheckedInput,
+    kind: Option<Kind>,
+) -> Result<Value, Failure> {
+    let received = ResponseBody::from_success(sent.response, SideEffect::Some);
+    let received = received.map_err(|failure| explain(failure, source))?;
+    let results = received.results().map_err(|failure| explain(failure, source))?;
+    let mut written = Value::Null;
+    for outcome in &results.results {
+        match outcome {
+            StatementReply::Failed(error) => {
+                let is_database = kind == Some(Kind::Database);
+                let status = if is_database { Status::BadFile } else { Status::Refused };
+                let text = format!("{}: {error}; nothing of it was kept", source.name);
+                return Err(Failure::new(status, text));
+            }
+            StatementReply::WriteCounts(done) if done.rows_affected.is_some() => {
+                written = json!({
+                    "last_insert_id": done.last_insert_id,
+                    "rows_affected": done.rows_affected,
+                });
+            }
+            StatementReply::WriteCounts(_) | StatementReply::Rows(_) => {}
+        }
+    }
+    Ok(written)
 }
 
 /// Extends the message of a failure with its consequences for the database.
