@@ -45,7 +45,7 @@ pub(super) fn resolve(
                 .map_err(|error| ServerError(error.to_string()))?
                 .or(config.folder.join("identity").exists().then_some(Ipv4Addr::LOCALHOST))
                 .map(|ip| config.advertising(&ip.to_string())),
-            None if let Some(setup) = &setup => Some(setup.advertising(config)),
+            None if let Some(setup) = &setup => Some(setup.address_book().advertising(config)),
             None => Some(config.clone()),
         };
         if let Some(resolved) = candidate {
@@ -68,8 +68,9 @@ pub(super) fn resolve(
 /// Whether a node that `init` or `join` has set up would advertise a different address if it
 /// started now.
 pub(super) fn has_moved(given: &Config, resolved: &Config) -> bool {
-    let differs =
-        |setup: SetupDir| setup.advertising(given).raft_advertised != resolved.raft_advertised;
+    let differs = |setup: SetupDir| {
+        setup.address_book().advertising(given).raft_advertised != resolved.raft_advertised
+    };
     lan_config(given).is_none() && SetupDir::find(&given.folder).is_some_and(differs)
 }
 

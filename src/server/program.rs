@@ -50,7 +50,7 @@ fn setup_to_start(arguments: &[OsString]) -> Option<SetupDir> {
 fn run_parsed(setup: Option<&SetupDir>) -> ExitCode {
     // Repair the setup files before parsing, because one of them holds flags. If a file stays
     // damaged, startup reports it.
-    let warnings = setup.and_then(|setup| setup.restore_damaged().ok()).unwrap_or_default();
+    let warnings = setup.and_then(|setup| setup.spare().restore_damaged().ok()).unwrap_or_default();
     let loss = || setup.and_then(SetupDir::lost_file_error);
     let (parsed, flags) = match restart::command_line() {
         Ok(read) => read,

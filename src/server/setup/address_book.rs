@@ -9,14 +9,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use super::{SetupDir, SetupError};
 use crate::common::config::Config;
 use crate::common::os::network::{self, LocalAddress};
 use crate::node::PeerRoute;
-
-const ADDRESSES: &str = "addresses";
 
 /// The most addresses of each IP version that a host offers. A host of containers may have
 /// hundreds, and each lengthens the join token. The interfaces of containers sort last.
@@ -25,8 +21,9 @@ const ADDRESSES_MAX: usize = 8;
 /// A Raft address and its HTTP address.
 pub(super) type AddressPair = (String, String);
 
+/// The addresses that have worked, from which this host chooses those that it advertises.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AddressBook {
+pub(in crate::server) struct AddressBook {
     /// The local address from which this host last reached another member.
     pub(super) own: Option<IpAddr>,
     /// The other members, by Raft id.
@@ -41,15 +38,7 @@ pub(super) struct KnownPeer {
     pub(super) all: Vec<AddressPair>,
 }
 
-impl SetupDir {
-    pub(super) fn address_book(&self) -> AddressBook {
-        serde_json::from_str(&self.read(ADDRESSES).unwrap_or_default()).unwrap_or_default()
-    }
-
-    pub(super) fn store_address_book(&self, book: &AddressBook) -> Result<(), SetupError> {
-        self.write(ADDRESSES, &format!("{}\n", json!(book)))
-    }
-
+impl AddressBook {
     /// The configuration with the addresses that the node would advertise if it started now.
     pub(in crate::server) fn advertising(&self, given: &Config) -> Config {
         if given.raft_advertised.is_wildcard() {
@@ -61,7 +50,7 @@ impl SetupDir {
 
     /// Chooses the IP address to advertise, preferring the one that has worked before.
     pub(super) fn own_address(&self, given: &Config) -> IpAddr {
-        let (local, worked) = (LocalAddress::all(), self.address_book().own);
+        let (local, worked) = (LocalAddress::all(), self.own);
         let members = given.cluster.join.iter().filter_map(|to| to.host.parse().ok());
         let members: Vec<_> =
             members.filter(|to| local.iter().all(|address| address.ip != *to)).collect();
@@ -79,18 +68,17 @@ impl SetupDir {
     }
 
     /// The HTTP addresses to put in a join token: those that the running node has `reported`, or
-    /// else the last known ones.
+    /// else the last known ones. `members` is the stored list of members.
     pub(super) fn token_addresses(
         &self,
         given: &Config,
         reported: Option<Vec<AddressPair>>,
+        members: &str,
     ) -> Vec<String> {
         let mut all = Vec::new();
         if reported.is_none() {
             all.push(self.advertising(given).http_advertised.to_string());
-            all.extend(
-                self.members().lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned())),
-            );
+            all.extend(members.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned())));
         }
         for (_, http) in reported.unwrap_or_else(|| self.all_addresses(given)) {
             if !all.contains(&http) {
@@ -102,7 +90,7 @@ impl SetupDir {
 
     /// All addresses of this host and of the other members.
     pub(super) fn all_addresses(&self, given: &Config) -> Vec<AddressPair> {
-        let peers = self.address_book().peers.into_values().flat_map(|peer| peer.all);
+        let peers = self.peers.values().flat_map(|peer| peer.all.iter().cloned());
         own_pairs(given).into_iter().chain(peers).collect()
     }
 }

@@ -159,7 +159,7 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
         }
     }
     let reported = grant.map(|grant| [grant.members, grant.further].concat());
-    let addresses = setup.token_addresses(&job.config, reported);
+    let addresses = setup.address_book().token_addresses(&job.config, reported, &setup.members());
     let secret = TokenSecret::parse(&setup.read(SECRET)?);
     let secret = secret.ok_or_else(|| SetupError::Damaged(setup.0.join(SECRET)))?;
     let pass = secret.pass(&setup.read(AUTHORITY_KEY)?, os::wall_clock());
@@ -365,7 +365,7 @@ impl SetupJob {
         let is_reserved = |line: &str| RESERVED.split(' ').any(|flag| flag == name(line));
         let path = directory.join(SETUP).join(FLAGS);
         path.try_exists().map_err(|error| durable::at(&path, &error))?;
-        SetupDir::find(&directory).map(|setup| setup.restore_damaged()).transpose()?;
+        SetupDir::find(&directory).map(|setup| setup.spare().restore_damaged()).transpose()?;
         let old_flags =
             if SetupDir::find(&directory).is_some() { Some(read_damaged(&path)?) } else { None };
         let repaired = old_flags.as_ref().map(|old| remembered::repaired(old, &default_flags()));

@@ -245,7 +245,7 @@ impl SetupHandler {
         let (warned, has_inherited) = (Once::new(), Cell::new(self.inherit()));
         Box::new(move || {
             has_inherited.set(has_inherited.get() || self.inherit());
-            if let Err(error) = self.setup.update_spare() {
+            if let Err(error) = self.setup.spare().update() {
                 warned.call_once(|| {
                     log::warn!("the setup files have no spare copy: {error}");
                 });

@@ -156,7 +156,8 @@ impl Locator {
             worker.wake();
             let local = LocalAddress::all();
             if certified.replace(local.clone()) != local
-                && let Err(error) = self.setup.refresh(&self.setup.advertising(&self.given))
+                && let Err(error) =
+                    self.setup.refresh(&self.setup.address_book().advertising(&self.given))
             {
                 log::warn!("the certificate may name old addresses: {error}");
             }
@@ -176,7 +177,7 @@ impl Locator {
     }
 
     pub(super) fn all_addresses(&self) -> Vec<AddressPair> {
-        self.setup.all_addresses(&self.given)
+        self.setup.address_book().all_addresses(&self.given)
     }
 
     /// Returns what this host reports to its peers about its addresses.
@@ -230,7 +231,8 @@ impl Search {
         self.locator.publish(&self.book);
         self.due = Instant::now() + self.pause(&seen);
         let Some(old) = *chosen else { return false };
-        let (new, is_lost) = (setup.own_address(given), self.locator.lacks_advertised());
+        let (new, is_lost) =
+            (setup.address_book().own_address(given), self.locator.lacks_advertised());
         if new == old || new.is_loopback() || !(best == Some(new) || (is_alone && is_lost)) {
             return false;
         }

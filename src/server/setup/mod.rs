@@ -46,6 +46,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
+
+use self::address_book::AddressBook;
+use self::spare::Spare;
 use crate::common::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP, normalised};
 use crate::common::config::{Address, Config, Failure};
 use crate::common::disk::durable;
@@ -68,6 +72,8 @@ const USERS: &str = "users.json";
 const PASSWORD: &str = "admin.password";
 /// The file with the join token's secret.
 const SECRET: &str = "token.secret";
+/// The file with the [`AddressBook`].
+const ADDRESSES: &str = "addresses";
 
 /// The file with a second password for the user [`ADMIN`], which user management commands cannot
 /// change. The password is derived from the CA's key, so all members accept it, and it grants
@@ -244,7 +250,7 @@ impl SetupDir {
         if self.read(name).is_ok_and(|old| old == text) {
             return Ok(());
         }
-        Ok(self.without_spare(|| durable::replace(&self.0.join(name), text.as_bytes()))?)
+        Ok(self.spare().remove_before(|| durable::replace(&self.0.join(name), text.as_bytes()))?)
     }
 
     /// Returns an error if a file that the node needs is damaged or missing, so that only `join`
@@ -266,6 +272,19 @@ impl SetupDir {
     /// The other members as last seen, one per line with their Raft and HTTP addresses.
     fn members(&self) -> String {
         self.read(MEMBERS).unwrap_or_default()
+    }
+
+    /// The book is empty if its file is missing or damaged.
+    pub(super) fn address_book(&self) -> AddressBook {
+        serde_json::from_str(&self.read(ADDRESSES).unwrap_or_default()).unwrap_or_default()
+    }
+
+    fn store_address_book(&self, book: &AddressBook) -> Result<(), SetupError> {
+        self.write(ADDRESSES, &format!("{}\n", json!(book)))
+    }
+
+    pub(super) fn spare(&self) -> Spare<'_> {
+        Spare::new(&self.0)
     }
 }
 

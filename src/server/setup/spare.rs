@@ -17,7 +17,6 @@ use std::path::Path;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use serde::{Deserialize, Serialize};
 
-use super::SetupDir;
 use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, File, Metadata};
@@ -52,35 +51,44 @@ struct SpareFile {
     changed: Option<(i64, i64)>,
 }
 
-impl SetupDir {
+/// The spare copy of one setup directory.
+pub(in crate::server) struct Spare<'d> {
+    dir: &'d Path,
+}
+
+impl<'d> Spare<'d> {
+    pub(super) fn new(dir: &'d Path) -> Self {
+        Self { dir }
+    }
+
     /// Restores damaged files from the spare. Returns a warning for each.
     pub(in crate::server) fn restore_damaged(&self) -> io::Result<Vec<String>> {
         let _lock = self.lock()?;
-        self.restore(&self.read_spare()).map(|(_, warnings)| warnings)
+        self.restore(&self.read()).map(|(_, warnings)| warnings)
     }
 
     /// Like [`Self::restore_damaged`], but logs the warnings, and then brings the spare up to date.
-    pub(super) fn update_spare(&self) -> io::Result<()> {
-        let (_lock, copies) = (self.lock()?, self.read_spare());
+    pub(super) fn update(&self) -> io::Result<()> {
+        let (_lock, copies) = (self.lock()?, self.read());
         let (files, warnings) = self.restore(&copies)?;
         warnings.iter().for_each(|warning| log::warn!("{warning}"));
         if copies.iter().all(|copy| copy.as_ref() == Some(&files)) {
             return Ok(());
         }
-        self.write_spare(&files)
+        self.write(&files)
     }
 
     /// Removes the spare and then runs `change`, so that a kill cannot leave a replaced secret in
     /// the spare.
-    pub(super) fn without_spare(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn remove_before(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _lock = self.lock()?;
-        durable::remove(&self.0.join(NAME)).and_then(|()| change())
+        durable::remove(&self.dir.join(NAME)).and_then(|()| change())
     }
 
     /// Locks the setup directory, because a command may change the files while the node copies
     /// them.
     fn lock(&self) -> io::Result<File> {
-        let dir = File::open(&self.0).map_err(|error| durable::at(&self.0, &error))?;
+        let dir = File::open(self.dir).map_err(|error| durable::at(self.dir, &error))?;
         // NFS cannot lock a directory. The next poll then corrects the copy.
         flock(&dir, FlockOperation::LockExclusive).ok();
         Ok(dir)
@@ -90,9 +98,9 @@ impl SetupDir {
     /// restored file.
     fn restore(&self, copies: &[Option<SpareFiles>]) -> io::Result<(SpareFiles, Vec<String>)> {
         let (mut files, mut warnings) = (SpareFiles::new(), Vec::new());
-        for entry in fs::read_dir(&self.0)? {
+        for entry in fs::read_dir(self.dir)? {
             let Ok(name) = entry?.file_name().into_string() else { continue };
-            let path = self.0.join(&name);
+            let path = self.dir.join(&name);
             let Some((bytes, metadata)) = read_if_copied(&name, &path) else { continue };
             let changed = Some((metadata.ctime(), metadata.ctime_nsec()));
             let copy = copies.iter().flatten().find_map(|files| files.get(&name));
@@ -113,9 +121,9 @@ impl SetupDir {
         Ok((files, warnings))
     }
 
-    fn read_spare(&self) -> [Option<SpareFiles>; 2] {
+    fn read(&self) -> [Option<SpareFiles>; 2] {
         OFFSETS.map(|offset| {
-            let mut file = File::open(self.0.join(NAME)).ok()?;
+            let mut file = File::open(self.dir.join(NAME)).ok()?;
             file.seek(SeekFrom::Start(offset)).ok()?;
             let mut lines = BufReader::new(file.take(COPY_BYTES_MAX)).lines();
             let (json, sum) = (lines.next()?.ok()?, lines.next()?.ok()?);
@@ -123,8 +131,8 @@ impl SetupDir {
         })
     }
 
-    fn write_spare(&self, files: &SpareFiles) -> io::Result<()> {
-        let (path, json) = (self.0.join(NAME), serde_json::to_string(files)?);
+    fn write(&self, files: &SpareFiles) -> io::Result<()> {
+        let (path, json) = (self.dir.join(NAME), serde_json::to_string(files)?);
         let copy = format!("{json}\n{}\n", sum_of(&json));
         // An outdated copy must not stay, even if the new one fails.
         durable::remove(&path)?;
@@ -139,7 +147,7 @@ impl SetupDir {
             file.set_len(0)?;
         }
         OFFSETS.iter().try_for_each(|offset| file.write_all_at(copy.as_bytes(), *offset))?;
-        durable::sync(&file, &path).and_then(|()| durable::sync_folder(&self.0))
+        durable::sync(&file, &path).and_then(|()| durable::sync_folder(self.dir))
     }
 }
 
@@ -209,6 +217,7 @@ fn sum_of(json: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::setup::SetupDir;
 
     #[test]
     fn changed_text_is_damage_only_if_the_ctime_is_unchanged() {
@@ -226,12 +235,12 @@ mod tests {
         for name in ["edited", "emptied", "removed", "keys.next"] {
             setup.write(name, "first").unwrap();
         }
-        setup.update_spare().unwrap();
+        setup.spare().update().unwrap();
         fs::write(path("edited"), "other").unwrap();
         fs::write(path("emptied"), "").unwrap();
         fs::remove_file(path("removed")).unwrap();
-        assert!(holds("first") && setup.restore_damaged().unwrap().is_empty());
-        setup.update_spare().unwrap();
+        assert!(holds("first") && setup.spare().restore_damaged().unwrap().is_empty());
+        setup.spare().update().unwrap();
         assert!(holds("other") && !holds("first") && !path("removed").exists());
         setup.write("edited", "third").unwrap();
         assert!(!holds("other"));
