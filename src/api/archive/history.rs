@@ -23,8 +23,8 @@ use crate::engine::history::{self, LoggedStatement};
 use crate::node::{Handle, Level};
 use crate::recovery::backup::BackupHandle;
 use crate::recovery::restore::{
-    Archive, ArchiveAnswer, ArchiveError, ClusterOrigin, HistoryAnswer, LockedEntries, Point,
-    StoredSettings,
+    Archive, ArchiveAnswer, ArchiveError, ArchiveHistory, ClusterOrigin, HistoryAnswer,
+    LockedEntries, Point, StoredSettings,
 };
 use crate::recovery::revert::describe_script;
 
@@ -85,7 +85,7 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
             }
         };
         let read = match &archive {
-            Some(archive) => archive.visit_statements(Some(last), &mut visit),
+            Some(archive) => ArchiveHistory::new(archive).visit_statements(Some(last), &mut visit),
             None => archive_error.map_or(Ok(()), Err),
         };
         match read {

@@ -10,7 +10,7 @@ use crate::client::failure::Failure;
 use crate::client::input::inspect;
 use crate::client::point_in_time::temp_dir_in;
 use crate::client::terminal::{Terminal, warn};
-use crate::recovery::restore::{Archive, ArchiveError, StateSteps};
+use crate::recovery::restore::{Archive, ArchiveError, ArchiveHistory, StateSteps};
 use crate::recovery::revert::EntryRows;
 
 impl HistoryCommand {
@@ -21,7 +21,7 @@ impl HistoryCommand {
         terminal: Terminal,
     ) -> Result<BTreeMap<u64, EntryRows>, Failure> {
         let mut listed = Vec::new();
-        archive.visit_statements(None, &mut |change| {
+        ArchiveHistory::new(archive).visit_statements(None, &mut |change| {
             // The list itself reports a gap.
             let Ok(change) = change else { return true };
             let is_recent = !self.is_too_old(&change);

@@ -26,7 +26,9 @@ use super::terminal::warn;
 use crate::common::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 use crate::common::util::words::shortened;
 use crate::engine::history::{LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED};
-use crate::recovery::restore::{Archive, HistoryAnswer, Moment, local_time, parse_time};
+use crate::recovery::restore::{
+    Archive, ArchiveHistory, HistoryAnswer, Moment, local_time, parse_time,
+};
 use crate::recovery::revert::EntryRows;
 
 /// Maximum number of characters of a statement on one line. `--json` shows the whole statement.
@@ -269,7 +271,7 @@ impl HistoryCommand {
         if archive.is_protected_file() && !self.quick {
             self.counted.replace(self.count_rows(archive, session.terminal)?);
         }
-        archive.visit_statements(last, &mut |change| {
+        ArchiveHistory::new(archive).visit_statements(last, &mut |change| {
             let number = change.as_ref().ok().map(|change| change.entry);
             if entry.first().is_some_and(|first| Some(first.entry) != number) {
                 wants_more = self.print_entry(&std::mem::take(&mut entry), &mut printed, session);

@@ -26,7 +26,7 @@ use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
 use crate::engine::history::LoggedStatement;
 use crate::recovery::restore::{
-    Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions,
+    Archive, ArchiveError, ArchiveHistory, ArchiveSet, Moment, TargetLocation, TimelineOptions,
 };
 
 /// How long to wait for an entry to reach the archive. This is six times the usual interval of the
@@ -314,7 +314,7 @@ fn await_backup_after_load(archive: &Archive, session: &mut Session) -> Result<b
 /// The statements of one entry, as far as the archive has them.
 fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<LoggedStatement>, ArchiveError> {
     let mut changes = Vec::new();
-    let read = archive.visit_statements(Some(entry), &mut |change| {
+    let read = ArchiveHistory::new(archive).visit_statements(Some(entry), &mut |change| {
         let matching = change.ok().filter(|change| change.entry == entry);
         matching.map(|change| changes.push(change)).is_some()
     });

@@ -3,16 +3,16 @@
 //! The status is computed from the state that the driver has last published (see `core::state`), so
 //! any thread may read it while the target hangs.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::requests::stored_settings::SettingsRequests;
+use super::requests::stored_settings::TargetSettings;
 use super::settings::config::BackupPlan;
 use super::transfer::TransferMeter;
-use crate::common::duration;
 use crate::common::findings::{Finding, FindingKind, Probe};
+use crate::common::{duration, os};
 use crate::recovery::archive::{ArchiveSettings, TargetArchive};
 use crate::recovery::core::backup_jobs::{BackupAnswer, BackupRequest};
 use crate::recovery::core::safeguards::RetentionInForce;
@@ -51,8 +51,7 @@ pub(in crate::recovery) struct TargetStatus {
     pub(super) destination: Arc<str>,
     pub(in crate::recovery) archive: TargetArchive,
     pub(super) requests: Mailbox<BackupRequest, BackupAnswer>,
-    /// Set if a task stores the cluster's settings at the target.
-    pub(in crate::recovery) settings: Arc<OnceLock<SettingsRequests>>,
+    pub(in crate::recovery) settings: TargetSettings,
     pub(super) transfer: Arc<TransferMeter>,
     pub(in crate::recovery) state: StateHandle,
 }
@@ -104,7 +103,7 @@ impl TargetStatus {
             archive: TargetArchive::new(plan.log.clone(), &plan.label, &destination, &state),
             destination: destination.into(),
             requests: Mailbox::new(driver),
-            settings: Arc::default(),
+            settings: TargetSettings::default(),
             transfer: Arc::default(),
             state,
         }
@@ -231,6 +230,17 @@ impl TargetStatus {
         [age, self.log_age()].into_iter().flatten().min()
     }
 
+    /// Returns `None` unless backups are timed by the log (see `jobs::chain`).
+    fn log_age(&self) -> Option<Duration> {
+        if !self.plan.follows_log() {
+            return None;
+        }
+        let taken_at = self.read(|state| {
+            Some(state.stored.newest.as_ref().filter(|backup| backup.is_verified)?.taken_at)
+        })?;
+        self.archive(|log| log.verified_age(taken_at, os::unix_milliseconds(), self.archive.now()))
+    }
+
     /// The current values for `/metrics`.
     pub(super) fn gauges(&self) -> Gauges {
         self.read(|TargetState { stored, attempts, .. }| Gauges {
@@ -323,7 +333,6 @@ impl TargetStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::os;
 
     #[test]
     fn verified_age_follows_the_catalogue_and_later_runs() {

@@ -3,15 +3,26 @@
 //! The log files are read backwards. A missing or damaged file is reported as a gap, and the
 //! listing continues with the older files.
 
+use super::format::index::ArchiveIndex;
 use super::format::log_file::FileDefect;
-use super::reading::reader::Archive;
-use super::reading::store::{ArchiveDamage, ArchiveError};
+use super::reading::reader::{Archive, bisect};
+use super::reading::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::history::{self, LoggedStatement};
 use crate::replication::command::Command;
 use crate::replication::command::sender::find_file_record;
 
-impl Archive {
+/// Reads the statements in the log files of one timeline.
+pub(crate) struct ArchiveHistory<'a> {
+    store: &'a ArchiveStore,
+    index: &'a ArchiveIndex,
+}
+
+impl<'a> ArchiveHistory<'a> {
+    pub(crate) fn new(archive: &'a Archive) -> Self {
+        Self { store: &archive.store, index: &archive.index }
+    }
+
     /// Passes the statements up to entry `last` to `visit`, newest first, until it returns false.
     /// Where entries are missing, `visit` receives an `Err` that describes the gap.
     pub(crate) fn visit_statements(
@@ -22,12 +33,15 @@ impl Archive {
         let end = match last {
             // An unreadable file counts as early enough. The loop below then starts later than it
             // must, and skips the entries after `last`.
-            Some(last) => self.bisect(&|first| first.is_none_or(|first| first <= last))?.end,
+            Some(last) => {
+                let is_early = |first: Option<u64>| first.is_none_or(|first| first <= last);
+                bisect(self.store, self.index, &is_early)?.end
+            }
             None => self.index.file_count(),
         };
         let mut before = last.map(|last| last.saturating_add(1));
         for position in (0..end).rev() {
-            let entries = match self.store.entries(&self.index, position) {
+            let entries = match self.store.entries(self.index, position) {
                 // The encryption keys changed here. The later statements are still useful, so do
                 // not fail.
                 Err(error) if error.is_locked() && position + 1 < end => {
@@ -37,7 +51,7 @@ impl Archive {
                 result => result?,
             };
             if matches!(entries, Err(ArchiveDamage::File(_, FileDefect::Missing)))
-                && has_shrunk(self)?
+                && self.has_shrunk()?
             {
                 return Ok(());
             }
@@ -68,6 +82,15 @@ impl Archive {
         }
         Ok(())
     }
+
+    /// Whether retention has deleted the oldest files since the index was read.
+    fn has_shrunk(&self) -> Result<bool, ArchiveError> {
+        let Self { store, index } = *self;
+        let Some(oldest) = index.file(0) else { return Ok(false) };
+        let now = store.stored_index(&index.timeline)?;
+        let has_expired = now.is_ok_and(|now| now.expired > index.expired);
+        Ok((has_expired || store.has_versions()) && !store.has(&store.path(&oldest))?)
+    }
 }
 
 /// The record of the newest state, if that is a protected file's.
@@ -82,13 +105,4 @@ pub(crate) fn newest_record(archive: &Archive) -> Result<Option<StoredRecord>, A
         }
     }
     Ok(newest)
-}
-
-/// Whether retention has deleted the oldest files since the index was read.
-fn has_shrunk(archive: &Archive) -> Result<bool, ArchiveError> {
-    let Some(oldest) = archive.index.file(0) else { return Ok(false) };
-    let now = archive.store.stored_index(archive.timeline())?;
-    let has_expired = now.is_ok_and(|now| now.expired > archive.index.expired);
-    Ok((has_expired || archive.store.has_versions())
-        && !archive.store.has(&archive.store.path(&oldest))?)
 }

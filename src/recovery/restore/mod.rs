@@ -84,7 +84,7 @@ pub(crate) use format::settings_file::{
     FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSecrets, StoredSettings,
 };
 pub(crate) use format::source_settings::SourceSettings;
-pub(crate) use history::newest_record;
+pub(crate) use history::{ArchiveHistory, newest_record};
 pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, LockedEntries};
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,

@@ -25,7 +25,7 @@ use crate::engine::virtual_file::{self, TempCopy, VirtualDatabase};
 use crate::node::TimeTravel;
 use crate::recovery::restore::format::log_file::is_load;
 use crate::recovery::restore::reading::store::ArchiveError;
-use crate::recovery::restore::{Archive, StateSteps};
+use crate::recovery::restore::{Archive, ArchiveHistory, StateSteps};
 use crate::replication::command::{Command, Work};
 use crate::replication::storage::checked_file::CheckedFile;
 
@@ -301,7 +301,7 @@ impl RevertSource {
         };
         let log = NodeLog::read(after, up_to, host, visit)?;
         if log.compacted > 0 {
-            archive.visit_statements(Some(log.compacted), &mut |change| {
+            ArchiveHistory::new(archive).visit_statements(Some(log.compacted), &mut |change| {
                 let change = change.unwrap_or_else(|_| LoggedStatement::gap());
                 let is_later = change.is_gap() || change.entry > after;
                 if is_later {

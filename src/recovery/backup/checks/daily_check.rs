@@ -20,8 +20,6 @@
 //! timelines (the histories of the clusters that used the target before) are checked too. This
 //! needs a listing, and downloads their log once. A loss in an earlier timeline causes no backup.
 
-use std::time::Duration;
-
 use super::backup_check::BackupCheck;
 use super::pin_check::check_pins;
 use crate::common::os;
@@ -30,7 +28,6 @@ use crate::recovery::backup::error::BackupError;
 use crate::recovery::backup::jobs::job::Job;
 use crate::recovery::backup::jobs::reconcile::CatalogueKeeper;
 use crate::recovery::backup::jobs::stored_backups::BackupInspector;
-use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::core::backup_jobs::CheckFacts;
 use crate::recovery::core::losses::{Examined, in_earlier_timeline, loss_of};
 use crate::recovery::core::state::archive::ArchiveEvent;
@@ -43,9 +40,6 @@ use crate::recovery::restore::reading::backup_files::{BackupFiles, FileState};
 
 /// An hour less than a day, so that a slow or repeated check still ends within the day.
 const CHECK_EVERY_MS: i64 = 23 * 3_600_000;
-
-/// How long the log counts as intact after a check. This gives the next check two hours to finish.
-const CHECK_VALID: Duration = Duration::from_hours(25);
 
 /// In a directory, this many of the newest backups are read in full, plus the one where the log
 /// begins. Reading all of them would keep the disk busy if backups are hourly, so the others are
@@ -62,28 +56,6 @@ enum DailyCheckError {
     Backup(#[from] BackupError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-}
-
-impl TargetStatus {
-    /// The time since a verified backup plus the log could last restore the current database. If
-    /// the check is overdue, this is the time since the last check. Returns `None` unless backups
-    /// are timed by the log (see `chain`).
-    pub(in crate::recovery::backup) fn log_age(&self) -> Option<Duration> {
-        if !self.plan.follows_log() {
-            return None;
-        }
-        let taken_at = self.read(|state| {
-            Some(state.stored.newest.as_ref().filter(|backup| backup.is_verified)?.taken_at)
-        })?;
-        self.archive(|log| {
-            let age = |at| u64::try_from(os::unix_milliseconds().saturating_sub(at)).ok();
-            let times = [log.check().map_or(0, |check| check.unix_ms), taken_at];
-            let age = Duration::from_millis(times.into_iter().filter_map(age).min()?);
-            log.timeline()?;
-            let lag = log.lag(self.archive.now());
-            Some(if age <= CHECK_VALID && log.can_restore(0) { lag } else { age.max(lag) })
-        })
-    }
 }
 
 pub(in crate::recovery::backup) fn check_facts(

@@ -12,39 +12,25 @@ use std::path::Path;
 use super::answers::SyncRequest;
 use super::on_demand::OnDemandError;
 use crate::common::util::stop::Stop;
+use crate::recovery::archive::TargetArchive;
 use crate::recovery::backends::{BackendPurpose, check_mounted};
+use crate::recovery::backup::settings::config::BackupPlan;
 use crate::recovery::backup::shared::destination::TargetDestination;
-use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::core::state::archive::{Acceptance, ArchiveEvent};
 
 /// A guard that ends the acceptance when it is dropped.
-pub(super) struct AcceptedTarget<'t>(&'t TargetStatus);
+pub(super) struct AcceptedTarget<'t>(&'t TargetArchive);
 
-impl AcceptedTarget<'_> {
-    /// Returns a warning if a new archive was started. Configuration tools repeat `backups add`
-    /// routinely, and that must not hide that backups were deleted.
-    pub(super) fn warning(&self) -> Option<String> {
-        let warning = "the cluster's earlier archive is not at this target, so a new one has begun. \
-                       Unless you have swapped or emptied it on purpose, the earlier backups are lost";
-        self.0.archive(|log| log.has_started_over).then(|| warning.to_owned())
-    }
-}
-
-impl Drop for AcceptedTarget<'_> {
-    fn drop(&mut self) {
-        self.0.archive.report(ArchiveEvent::Accepted(None));
-    }
-}
-
-impl TargetStatus {
+impl<'t> AcceptedTarget<'t> {
     /// Begins the acceptance that `request` states or implies. Returns `None` if it does neither.
-    pub(super) fn accept(
-        &self,
+    pub(super) fn begin(
+        plan: &BackupPlan,
+        archive: &'t TargetArchive,
         request: &SyncRequest,
         data_dir: &Path,
-    ) -> Result<Option<AcceptedTarget<'_>>, OnDemandError> {
+    ) -> Result<Option<Self>, OnDemandError> {
         let failed = |error: &dyn ToString| OnDemandError::Failed(error.to_string());
-        let mounted = match TargetDestination::from_address(&self.plan.address) {
+        let mounted = match TargetDestination::from_address(&plan.address) {
             TargetDestination::Directory { dir: folder, .. } => Some(check_mounted(&folder)),
             _ => None,
         };
@@ -52,7 +38,7 @@ impl TargetStatus {
             mounted.transpose().map_err(|error| failed(&error))?;
             // This creates a missing directory, unless it belongs on a missing disk.
             let purpose = BackendPurpose::Backup(data_dir.to_owned());
-            let backend = self.plan.writing_address().open(purpose, &Stop::default());
+            let backend = plan.writing_address().open(purpose, &Stop::default());
             backend.map_err(|error| failed(&error))?.probe().map_err(|error| failed(&error))?;
             Acceptance::Stated
         } else if !request.read_back.is_empty() && mounted == Some(Ok(())) {
@@ -60,7 +46,21 @@ impl TargetStatus {
         } else {
             return Ok(None);
         };
-        self.archive.report(ArchiveEvent::Accepted(Some(acceptance)));
-        Ok(Some(AcceptedTarget(self)))
+        archive.report(ArchiveEvent::Accepted(Some(acceptance)));
+        Ok(Some(Self(archive)))
+    }
+
+    /// Returns a warning if a new archive was started. Configuration tools repeat `backups add`
+    /// routinely, and that must not hide that backups were deleted.
+    pub(super) fn warning(&self) -> Option<String> {
+        let warning = "the cluster's earlier archive is not at this target, so a new one has begun. \
+                       Unless you have swapped or emptied it on purpose, the earlier backups are lost";
+        self.0.read(|log| log.has_started_over).then(|| warning.to_owned())
+    }
+}
+
+impl Drop for AcceptedTarget<'_> {
+    fn drop(&mut self) {
+        self.0.report(ArchiveEvent::Accepted(None));
     }
 }

@@ -119,7 +119,7 @@ fn check(
     send_log(target, keep_waiting)?;
     // A target set up for an earlier release may have credentials that permit only its backups, so
     // failing to store the settings is just a warning.
-    target.await_settings(false, keep_waiting);
+    target.settings.await_stored(false, keep_waiting);
     target
         .storage_failure(Probe::Heartbeat)
         .map_or(Ok(outcome), |message| Err(OnDemandError::Failed(message)))

@@ -28,8 +28,9 @@ use crate::recovery::backup::jobs::upload::check_target_space;
 use crate::recovery::backup::jobs::upload::prepare_upload;
 use crate::recovery::backup::jobs::upload::waiter;
 use crate::recovery::backup::target_status::TargetStatus;
-use crate::recovery::core::backup_jobs::{BackupOutcome, BackupRequest, PinOrder};
+use crate::recovery::core::backup_jobs::{BackupAnswer, BackupOutcome, BackupRequest, PinOrder};
 use crate::recovery::core::state::stored::StoredEvent;
+use crate::recovery::driver::{Mailbox, StateHandle};
 use crate::recovery::restore::format::catalogue::BackupRecord;
 use crate::recovery::restore::{PinName, PinRecord, TargetLocation};
 
@@ -90,7 +91,8 @@ impl crate::recovery::backup::BackupHandle {
     pub(crate) fn unpin(&self, name: &PinName) -> Result<OnDemandAnswer, PinRefusal> {
         let remove = |target: &TargetStatus| {
             let was_there = remove_pin(&target.location(), name, target.plan.is_append_only);
-            let result = was_there.map(|was_there| match (was_there, target.forget_pin(name)) {
+            let forget = || forget_pin(&target.state, &target.requests, name);
+            let result = was_there.map(|was_there| match (was_there, forget()) {
                 (true, _) => ("deleted", Some(name)),
                 (false, true) => ("forgotten", Some(name)),
                 (false, false) => ("absent", None),
@@ -106,17 +108,19 @@ impl crate::recovery::backup::BackupHandle {
     }
 }
 
-impl TargetStatus {
-    /// Removes the name of a deleted pin from the catalogue. Returns whether it was there.
-    fn forget_pin(&self, name: &PinName) -> bool {
-        let is_known = self.read(|state| state.stored.pins.contains(name));
-        if is_known {
-            self.report(StoredEvent::PinDeleted(name.clone()));
-            let (reply, began) = (self.requests.send(BackupRequest::ForgetPins), os::now());
-            reply.wait(&|| os::since(began) < FORGET_WAIT_MAX);
-        }
-        is_known
+/// Removes the name of a deleted pin from a target's catalogue. Returns whether it was there.
+fn forget_pin(
+    state: &StateHandle,
+    requests: &Mailbox<BackupRequest, BackupAnswer>,
+    name: &PinName,
+) -> bool {
+    let is_known = state.get().stored.pins.contains(name);
+    if is_known {
+        state.report(StoredEvent::PinDeleted(name.clone()));
+        let (reply, began) = (requests.send(BackupRequest::ForgetPins), os::now());
+        reply.wait(&|| os::since(began) < FORGET_WAIT_MAX);
     }
+    is_known
 }
 
 fn outcome(

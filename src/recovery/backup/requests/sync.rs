@@ -95,13 +95,14 @@ impl BackupHandle {
             .iter()
             .filter(|target| selected.iter().any(|summary| summary.label == target.plan.label))
         {
-            let accepted = match target.accept(request, data_dir) {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    outcomes.push(target.outcome("failed", None, Some(error.to_string())));
-                    continue;
-                }
-            };
+            let accepted =
+                match AcceptedTarget::begin(&target.plan, &target.archive, request, data_dir) {
+                    Ok(accepted) => accepted,
+                    Err(error) => {
+                        outcomes.push(target.outcome("failed", None, Some(error.to_string())));
+                        continue;
+                    }
+                };
             // Without new entries, only a check of the archive's index detects an unavailable
             // target.
             target.archive.report(ArchiveEvent::IndexDoubted);
@@ -116,7 +117,7 @@ impl BackupHandle {
                 None => sync_and_check(target, goal, !read_back.is_empty(), keep_waiting),
             };
             let done = synced.and_then(|()| {
-                if let Some(reason) = target.await_settings(true, keep_waiting) {
+                if let Some(reason) = target.settings.await_stored(true, keep_waiting) {
                     return Err(OnDemandError::Failed(reason));
                 }
                 check_restorable(target, node, keep_waiting)?;

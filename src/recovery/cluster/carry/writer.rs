@@ -19,12 +19,14 @@ use crate::common::settings::{Setting, SettingValues};
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
 use crate::recovery::backends::{BackendError, BackendKind, BackendPurpose, StorageBackend};
-use crate::recovery::backup::requests::stored_settings::{NOT_STORED_YET, SettingsRequests};
+use crate::recovery::backup::requests::stored_settings::{
+    NOT_STORED_YET, SettingsRequests, TargetSettings,
+};
 use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::core::safeguards::Safeguards;
 use crate::recovery::core::state::TargetEvent;
-use crate::recovery::driver::{Mailbox, Task, TaskHandle};
+use crate::recovery::driver::{Task, TaskHandle};
 use crate::recovery::restore::{
     ArchiveError, ArchiveStore, SETTINGS_FORMAT, SourceSettings, StoredSettings,
 };
@@ -50,7 +52,7 @@ enum SettingsWriteError {
 
 /// Dropping this ends the task.
 pub(in crate::recovery::cluster) struct SettingsTask {
-    status: TargetStatus,
+    settings: TargetSettings,
     stop: Stop,
     _task: TaskHandle,
 }
@@ -103,7 +105,7 @@ impl SettingsTask {
             return Ok(None);
         }
         let stop = Stop::default();
-        let requests = status.settings.get_or_init(|| Mailbox::new(status.state.driver()));
+        let requests = status.settings.open(status.state.driver());
         let address = plan.writing_address();
         let disk = address.open(BackendPurpose::Backup(node.folder().to_owned()), &stop);
         let store = ArchiveStore::new(&address, plan.keys.clone(), &stop);
@@ -124,14 +126,14 @@ impl SettingsTask {
             probed.wait();
             writer
         });
-        Ok(Some(Self { status: status.clone(), stop, _task: task }))
+        Ok(Some(Self { settings: status.settings.clone(), stop, _task: task }))
     }
 
     /// On shutdown, waits up to `DRAIN_MAX` for the last change to be stored.
     pub(in crate::recovery::cluster) fn drain(&self) {
         let began = Instant::now();
         // The task logs a failure.
-        self.status.await_settings(false, &|| began.elapsed() < DRAIN_MAX);
+        self.settings.await_stored(false, &|| began.elapsed() < DRAIN_MAX);
     }
 }
 

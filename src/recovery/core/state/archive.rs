@@ -19,6 +19,10 @@ use crate::recovery::restore::format::index::{ArchiveIndex, BaseBackup, ReplayCh
 use crate::recovery::restore::format::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
 use crate::recovery::restore::reading::store::ArchiveDamage;
 
+/// How long the log counts as intact after a daily check. Checks are 23 hours apart, so the next
+/// one has two hours to finish.
+const CHECK_VALID: Duration = Duration::from_hours(25);
+
 /// After this many entries, a scheduled backup is taken even if they changed nothing.
 const ENTRIES_WITHOUT_BACKUP_MAX: u64 = 10_000;
 
@@ -251,6 +255,22 @@ impl ArchiveState {
 
     pub(crate) fn lag(&self, now: Duration) -> Duration {
         self.behind_since.map_or_default(|behind_at| now.saturating_sub(behind_at))
+    }
+
+    /// The time since the log and a verified backup from `taken_at` could last restore the current
+    /// database. If the daily check is overdue, this is the time since the last check.
+    pub(crate) fn verified_age(
+        &self,
+        taken_at: i64,
+        unix_ms: i64,
+        now: Duration,
+    ) -> Option<Duration> {
+        let age = |at| u64::try_from(unix_ms.saturating_sub(at)).ok();
+        let times = [self.check().map_or(0, |check| check.unix_ms), taken_at];
+        let age = Duration::from_millis(times.into_iter().filter_map(age).min()?);
+        self.timeline()?;
+        let lag = self.lag(now);
+        Some(if age <= CHECK_VALID && self.can_restore(0) { lag } else { age.max(lag) })
     }
 
     /// The catalogue's backups of a timeline, if the catalogue is known.

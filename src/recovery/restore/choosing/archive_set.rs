@@ -253,7 +253,7 @@ impl ReadArchives<'_> {
     fn open_parents(&mut self, ids: &[usize], entry: u64) {
         for &id in ids {
             let shared = &mut self.input.archives[id].shared_with_parent;
-            match self.archives[id].parent_with(entry) {
+            match ParentArchive::open(self.archives[id], entry) {
                 Ok(Some(parent)) => {
                     *shared = Ok(Some(parent.archive.last_shared()));
                     self.parents.insert(id, parent);

@@ -7,7 +7,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::reader::{Archive, point_of};
+use super::reader::{Archive, bisect, point_of};
 use super::store::ArchiveError;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
@@ -289,7 +289,8 @@ fn time_after(archive: &Archive, entry: u64, base: &BaseBackup) -> Option<i64> {
         return Some(time);
     }
     let summary = |position| store.summary(index, position).ok()?.ok();
-    let start = archive.bisect(&|first| first.is_some_and(|first| first <= entry)).ok()?.start;
+    let start =
+        bisect(store, index, &|first| first.is_some_and(|first| first <= entry)).ok()?.start;
     let with_entry = (start..index.file_count())
         .find(|position| summary(*position).is_some_and(|file| file.last >= entry))?;
     // An entry such as a new leader's first has no time, and keeps that of the one before.

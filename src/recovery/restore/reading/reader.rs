@@ -9,7 +9,6 @@ use std::ops::Range;
 
 use super::downloads::Downloads;
 use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, DIRECTORY_HINT, OrDamage};
-use super::takeover::SuccessorTimeline;
 use super::time_search;
 use super::timelines::KnownTimelines;
 use crate::common::os::SpaceSource;
@@ -54,6 +53,14 @@ pub struct Archive {
     /// Set if this archive is used in place of a later timeline that began with a takeover (a
     /// manual failover).
     pub(in crate::recovery::restore) successor: Option<SuccessorTimeline>,
+}
+
+/// The later timeline in whose place an earlier one is being read.
+#[derive(Clone)]
+pub(in crate::recovery::restore) struct SuccessorTimeline {
+    timeline: String,
+    /// The last entry that is known to be the same in both timelines.
+    shared: u64,
 }
 
 impl Archive {
@@ -130,6 +137,22 @@ impl Archive {
     /// The name of the timeline. Together with an entry it identifies a state.
     pub fn timeline(&self) -> &str {
         &self.index.timeline
+    }
+
+    /// Makes this archive supply the entries up to `shared` for a later `timeline`.
+    pub(super) fn stand_in_for(&mut self, timeline: &str, shared: u64) {
+        self.successor = Some(SuccessorTimeline { timeline: timeline.to_owned(), shared });
+    }
+
+    /// The timeline that was requested. It differs from [`Self::timeline`] if this archive is from
+    /// before a takeover.
+    pub(crate) fn stands_for(&self) -> &str {
+        self.successor.as_ref().map_or(self.timeline(), |successor| &successor.timeline)
+    }
+
+    /// The last entry that this archive can supply for the [requested timeline](Self::stands_for).
+    pub(crate) fn last_shared(&self) -> u64 {
+        self.successor.as_ref().map_or(u64::MAX, |successor| successor.shared)
     }
 
     /// Returns a warning that lists the other timelines at this target, if there are any. Each
@@ -238,7 +261,8 @@ impl Archive {
     pub(crate) fn after(&self, entry: u64) -> Result<LogCursor<'_>, ArchiveError> {
         // An unreadable file counts as too late. The cursor then starts earlier than it must, and
         // skips the entries up to `entry`.
-        let position = self.bisect(&|first| first.is_some_and(|first| first <= entry + 1))?.start;
+        let is_early = |first: Option<u64>| first.is_some_and(|first| first <= entry + 1);
+        let position = bisect(&self.store, &self.index, &is_early)?.start;
         Ok(self.cursor(position, entry))
     }
 
@@ -259,26 +283,6 @@ impl Archive {
     fn cursor(&self, position: usize, last: u64) -> LogCursor<'_> {
         let fetched = position..position;
         LogCursor { archive: self, position, fetched, last, damage: None, cold: None }
-    }
-
-    /// Narrows the positions of the log files down to the last file for which `is_early` holds.
-    /// `is_early` receives the file's first entry, or `None` if the file cannot be read.
-    pub(in crate::recovery::restore) fn bisect(
-        &self,
-        is_early: &dyn Fn(Option<u64>) -> bool,
-    ) -> Result<Range<usize>, ArchiveError> {
-        let mut files = 0..self.index.file_count();
-        while files.len() > 1 {
-            let middle = files.start.midpoint(files.end);
-            let first = match self.store.summary(&self.index, middle) {
-                // Lifecycle rules move the oldest files to cold storage, and later states must not
-                // depend on them.
-                Err(_) if self.store.is_cold(&self.index, middle) => Some(0),
-                result => result?.ok().map(|file| file.first),
-            };
-            files = if is_early(first) { middle..files.end } else { files.start..middle };
-        }
-        Ok(files)
     }
 
     /// The entry of the newest backup.
@@ -332,6 +336,27 @@ impl Archive {
         let mut loads = self.index.breaks.iter().filter(|gap| gap.is_load);
         loads.find(|load| (entry..=self.last_shared()).contains(&load.first)).map(|load| load.first)
     }
+}
+
+/// Narrows the positions of the log files down to the last file for which `is_early` holds.
+/// `is_early` receives the file's first entry, or `None` if the file cannot be read.
+pub(in crate::recovery::restore) fn bisect(
+    store: &ArchiveStore,
+    index: &ArchiveIndex,
+    is_early: &dyn Fn(Option<u64>) -> bool,
+) -> Result<Range<usize>, ArchiveError> {
+    let mut files = 0..index.file_count();
+    while files.len() > 1 {
+        let middle = files.start.midpoint(files.end);
+        let first = match store.summary(index, middle) {
+            // Lifecycle rules move the oldest files to cold storage, and later states must not
+            // depend on them.
+            Err(_) if store.is_cold(index, middle) => Some(0),
+            result => result?.ok().map(|file| file.first),
+        };
+        files = if is_early(first) { middle..files.end } else { files.start..middle };
+    }
+    Ok(files)
 }
 
 /// Adds the backups that are missing from an index because they were taken after it was saved.

@@ -12,14 +12,6 @@ use super::store::ArchiveError;
 use crate::recovery::restore::format::index::is_name;
 use crate::replication::raft::EntryId;
 
-/// The later timeline in whose place an earlier one is being read.
-#[derive(Clone)]
-pub(in crate::recovery::restore) struct SuccessorTimeline {
-    timeline: String,
-    /// The last entry that is known to be the same in both timelines.
-    shared: u64,
-}
-
 /// The archive of a timeline from before a takeover.
 pub(in crate::recovery::restore) struct ParentArchive {
     pub(in crate::recovery::restore) archive: Archive,
@@ -28,29 +20,17 @@ pub(in crate::recovery::restore) struct ParentArchive {
 }
 
 impl ParentArchive {
-    /// The error for an entry that may differ between the two timelines.
-    pub(in crate::recovery::restore) fn not_shared(&self) -> ArchiveError {
-        ArchiveError::Usage(format!(
-            "that point in time is before the first backup since a takeover. The earlier timeline \
-             has an entry with that number, but this cluster may never have had it. To use it \
-             anyway, add --timeline={}. The oldest state since the takeover is {}",
-            self.archive.timeline(),
-            self.child.hint_for(self.child.first())
-        ))
-    }
-}
-
-impl Archive {
-    /// Follows the takeovers backwards while `entry` is before the first backup, and returns the
-    /// last archive reached. It stops at an archive that is not known to share the entry.
-    pub(in crate::recovery::restore) fn parent_with(
-        &self,
+    /// Follows the takeovers backwards from `requested` while `entry` is before the first backup,
+    /// and returns the last archive reached. It stops at one that is not known to share the entry.
+    pub(in crate::recovery::restore) fn open(
+        requested: &Archive,
         entry: u64,
-    ) -> Result<Option<ParentArchive>, ArchiveError> {
-        let takeovers = self.index.takeover.as_ref().map_or(0, |takeover| takeover.replaces.len());
-        let mut oldest: Option<ParentArchive> = None;
+    ) -> Result<Option<Self>, ArchiveError> {
+        let takeovers =
+            requested.index.takeover.as_ref().map_or(0, |takeover| takeover.replaces.len());
+        let mut oldest: Option<Self> = None;
         for _ in 0..takeovers {
-            let child = oldest.as_ref().map_or(self, |parent| &parent.archive);
+            let child = oldest.as_ref().map_or(requested, |parent| &parent.archive);
             if entry >= child.first().entry || entry > child.last_shared() {
                 break;
             }
@@ -60,22 +40,21 @@ impl Archive {
                 break;
             }
             let shared = shared_with(&archive, last, end)?.min(child.last_shared());
-            archive.successor =
-                Some(SuccessorTimeline { timeline: self.timeline().to_owned(), shared });
-            oldest = Some(ParentArchive { archive, child: child.clone() });
+            archive.stand_in_for(requested.timeline(), shared);
+            oldest = Some(Self { archive, child: child.clone() });
         }
         Ok(oldest)
     }
 
-    /// The timeline that was requested. It differs from [`Self::timeline`] if this archive is from
-    /// before a takeover.
-    pub(crate) fn stands_for(&self) -> &str {
-        self.successor.as_ref().map_or(self.timeline(), |successor| &successor.timeline)
-    }
-
-    /// The last entry that this archive can supply for the [requested timeline](Self::stands_for).
-    pub(crate) fn last_shared(&self) -> u64 {
-        self.successor.as_ref().map_or(u64::MAX, |successor| successor.shared)
+    /// The error for an entry that may differ between the two timelines.
+    pub(in crate::recovery::restore) fn not_shared(&self) -> ArchiveError {
+        ArchiveError::Usage(format!(
+            "that point in time is before the first backup since a takeover. The earlier timeline \
+             has an entry with that number, but this cluster may never have had it. To use it \
+             anyway, add --timeline={}. The oldest state since the takeover is {}",
+            self.archive.timeline(),
+            self.child.hint_for(self.child.first())
+        ))
     }
 }
 

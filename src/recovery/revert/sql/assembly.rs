@@ -10,7 +10,7 @@ use std::io::Write;
 
 use super::error::{BLAMED, OUTDATED};
 use super::findings::Findings;
-use super::foreign_keys::Reference;
+use super::foreign_keys::References;
 use super::options::Resolution;
 use super::rows::TableRows;
 use super::script::{RevertScript, refuse_if};
@@ -45,7 +45,7 @@ impl RevertScript<'_> {
     pub(super) fn write(
         &self,
         comment: &str,
-        (tables, references): (&[ChangedTable<'_>], &[Reference]),
+        (tables, references): (&[ChangedTable<'_>], &References<'_>),
         findings: &mut Findings<'_>,
         out: &mut dyn Write,
     ) -> Result<Vec<Counts>, DiffError> {
@@ -91,7 +91,7 @@ impl RevertScript<'_> {
                 self.blame_returned(rows, out)?;
             }
         }
-        let checks = self.check_references((references, &findings.orphans), &staged, out)?;
+        let checks = references.check(&findings.orphans, &staged, out)?;
         for difference in self.preview.tables().filter(|difference| difference.rows.is_none()) {
             self.change_index(&difference.name, out)
                 .map_err(|error| error.in_table(&difference.name))?;

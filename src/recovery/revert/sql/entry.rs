@@ -7,13 +7,12 @@ use super::later::{LaterWrites, VisitLater};
 use super::mirrors::{linked_by_rowid, unmirrored};
 use super::plan::RevertPlan;
 use super::restore_tables::{RestoreFacts, narrow};
+use super::schema_drift::SchemaDrift;
 use super::script::RevertScript;
 use super::target::RevertTarget;
-use crate::engine::compare::schema::{FileSchema, SchemaObject, TableMigration};
-use crate::engine::compare::{Change, Comparison, Counts, Difference, Purpose, rows};
+use crate::engine::compare::schema::SchemaObject;
+use crate::engine::compare::{Change, Comparison, Counts, Difference, Purpose};
 use crate::engine::sql::virtual_module::RowStorage;
-
-const RENAMED: &str = "; if it was renamed, rename it back with ALTER TABLE";
 
 pub(super) struct RevertedEntry {
     pub(super) target: RevertTarget,
@@ -120,8 +119,9 @@ impl RevertPlan {
         }
         let mut conflicts = self.restore.obstacles.clone();
         if self.entry.is_some() {
+            let drift = SchemaDrift::new(&self.preview, script.live);
             for difference in &self.preview.differences {
-                if let Some(reason) = script.obstacle(difference)? {
+                if let Some(reason) = drift.obstacle(difference)? {
                     conflicts.push(RevertConflict::for_object(
                         &difference.name,
                         format!("the {} {reason}", difference.kind),
@@ -136,67 +136,5 @@ impl RevertPlan {
             conflicts.push(RevertConflict::for_object(&object.name, why));
         }
         if conflicts.is_empty() { Ok(()) } else { Err(RevertError::for_objects(conflicts)) }
-    }
-}
-
-impl RevertScript<'_> {
-    /// Returns what has happened to a changed object since, if that prevents the revert.
-    fn obstacle(&self, difference: &Difference) -> Result<Option<String>, RevertError> {
-        let Difference { kind, name, old_sql, new_sql, .. } = difference;
-        let (now, change) = (self.live.find(kind, name), difference.change());
-        let renamed = if kind == "table" { RENAMED } else { "" };
-        Ok(Some(match (old_sql, now) {
-            (None, None) => return Ok(None),
-            (Some(sql), Some(now)) if *sql == now.sql => {
-                if kind != "table"
-                    || change != Change::Redefined
-                    || !self.loses_later_writes(name)?
-                {
-                    return Ok(None);
-                }
-                format!("has been written to since{renamed}")
-            }
-            (_, Some(now)) if change == Change::Changed && self.fits(now)? => return Ok(None),
-            (_, Some(now)) if new_sql.as_ref() == Some(&now.sql) && change != Change::Added => {
-                "is defined as before again".to_owned()
-            }
-            (None, Some(_)) => "has been created anew".to_owned(),
-            (Some(_), None) => format!("has been dropped or renamed{renamed}"),
-            (Some(_), Some(_)) => format!("has another definition now{renamed}"),
-        }))
-    }
-
-    /// Whether a redefined table has changed since, and its rows cannot be carried over because its
-    /// key differs or a column may have been renamed.
-    fn loses_later_writes(&self, name: &str) -> Result<bool, RevertError> {
-        let ([Some(wrong), Some(old)], (Some(then), Some(before))) =
-            (self.preview.sides("table", name), self.preview.pair(name)?)
-        else {
-            return Ok(false);
-        };
-        let key = then.key_towards(&then);
-        let is_paired = !key.is_empty() && key == before.key_towards(&before);
-        if is_paired && !TableMigration::read([(self.old, old), (self.wrong, wrong)])?.may_rename()
-        {
-            return Ok(false);
-        }
-        Ok(rows::count(Some(&then), self.live.table(name)?.as_ref())? != Counts::default())
-    }
-
-    /// Whether the old rows fit a table that was altered since. Columns may have been added or
-    /// dropped, but not both, because that is indistinguishable from a rename.
-    fn fits(&self, now: &SchemaObject) -> Result<bool, RevertError> {
-        let columns = |schema: &FileSchema| -> rusqlite::Result<Vec<(String, bool)>> {
-            let sql = "SELECT json_array(lower(name), upper(type), pk), pk > 0
-                       FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 0 ORDER BY cid";
-            let mut statement = schema.connection.prepare(sql)?;
-            statement.query_map([&now.name], |row| row.try_into())?.collect()
-        };
-        let (old, new) = (columns(self.wrong)?, columns(self.live)?);
-        let (few, many) = if old.len() < new.len() { (old, new) } else { (new, old) };
-        let shared = many.iter().filter(|column| column.1 || few.contains(column));
-        let is_plain = |object: &SchemaObject| object.module.is_none();
-        let was_plain = self.wrong.find("table", &now.name).is_some_and(is_plain);
-        Ok(was_plain && is_plain(now) && shared.eq(&few))
     }
 }

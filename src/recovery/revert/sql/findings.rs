@@ -51,7 +51,7 @@ pub(super) struct Findings<'p> {
     pub(super) is_for_file: bool,
     pub(super) reasons: Reasons,
     pub(super) ties: Ties,
-    /// See `RevertScript::check_references`.
+    /// See `References::check`.
     pub(super) orphans: BTreeSet<(usize, String)>,
     pub(super) summary: Summary,
 }

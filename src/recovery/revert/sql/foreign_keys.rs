@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use super::rows::TableRows;
+use super::rows::{TableRows, is_large_share};
 use super::script::{RevertScript, blame_reference};
 use super::staging::Stage;
 use super::table::ChangedTable;
@@ -67,41 +67,51 @@ impl Reference {
     }
 }
 
-impl RevertScript<'_> {
-    /// Returns the foreign keys that begin or end in a changed table.
-    pub(super) fn references(&self) -> Result<Vec<Reference>, DiffError> {
+/// The foreign keys that begin or end in a changed table, for which a script needs checks.
+pub(super) struct References<'p> {
+    all: Vec<Reference>,
+    live: &'p FileSchema,
+}
+
+impl<'p> References<'p> {
+    pub(super) fn find(script: &RevertScript<'p>) -> Result<Self, DiffError> {
         let mut references = Vec::new();
-        for (schema, child) in self
+        for (schema, child) in script
             .result()
             .filter(|(_, object)| object.kind == "table" && object.has_word("references"))
         {
             for link in schema.foreign_keys(&child.name)? {
                 if [&child.name, &link.parent]
                     .iter()
-                    .any(|name| self.preview.find("table", name).is_some())
+                    .any(|name| script.preview.find("table", name).is_some())
                 {
-                    let parent = self.resulting("table", &link.parent);
+                    let parent = script.resulting("table", &link.parent);
                     let to = parent.map(|(schema, _)| schema.key_of(&link)).transpose()?.flatten();
                     references.push(Reference { child: child.owner.clone(), link, to });
                 }
             }
         }
-        Ok(references)
+        Ok(Self { all: references, live: script.live })
+    }
+
+    /// Returns the foreign key whose position a check has recorded.
+    pub(super) fn at(&self, position: usize) -> &Reference {
+        &self.all[position]
     }
 
     /// Saves the keys of the parents that will be removed or changed, which must precede those
     /// changes. Returns the statements that record the conflicts afterwards. `tolerated` has the
-    /// orphans of the old state, by the position of their foreign key in `references`.
-    pub(super) fn check_references(
+    /// orphans of the old state, by the position of their foreign key.
+    pub(super) fn check(
         &self,
-        (references, tolerated): (&[Reference], &BTreeSet<(usize, String)>),
+        tolerated: &BTreeSet<(usize, String)>,
         tables: &[TableRows<'_>],
         out: &mut dyn Write,
     ) -> Result<Vec<u8>, DiffError> {
         let mut checks = Vec::new();
         let find =
             |name: &str| tables.iter().find(|rows| rows.table.name.eq_ignore_ascii_case(name));
-        for (number, reference) in references.iter().enumerate() {
+        for (number, reference) in self.all.iter().enumerate() {
             let Reference { child, link, to } = reference;
             let value = reference.value();
             let tolerated = tolerated.iter().filter(|(own, _)| *own == number);
@@ -177,7 +187,7 @@ impl RevertScript<'_> {
         is_orphan: &str,
     ) -> Result<String, DiffError> {
         let orphans = format!("{} WHERE {is_orphan}", stage.joined);
-        if !self.is_large_share(table, stage.rows)? {
+        if !is_large_share(self.live, table, stage.rows)? {
             return Ok(orphans);
         }
         // This scan can follow an index, and then reads the parents in order.

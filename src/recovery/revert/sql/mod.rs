@@ -21,6 +21,7 @@
 //! | `plan` | the entry point, and the dry run |
 //! | `target` | identifies the entries or the request to revert |
 //! | `entry` | finds what the mistake changed, and checks that the live schema still matches |
+//! | `schema_drift` | whether later changes to the schema prevent the revert of an object |
 //! | `shared_entry` | builds the states around one request of an entry that has several |
 //! | `later/` | what the statements since the mistake may have read and written |
 //! | `restore_tables` | decides which definitions a restore keeps, and how rows are matched |
@@ -60,6 +61,7 @@ mod plan;
 mod restore_links;
 mod restore_tables;
 mod rows;
+mod schema_drift;
 mod script;
 mod shared_entry;
 mod staging;

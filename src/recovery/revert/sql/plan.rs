@@ -12,7 +12,7 @@ use super::error::{
 };
 use super::file_transaction::DroppedTables;
 use super::findings::{Findings, Reasons, Summary};
-use super::foreign_keys::Reference;
+use super::foreign_keys::References;
 use super::later::LaterWrites;
 use super::new_ids::{NewId, NewIds};
 use super::options::{Resolution, RevertOptions};
@@ -168,7 +168,7 @@ impl RevertPlan {
     ) -> Result<Rehearsed, RevertError> {
         let (preview, options) = (&self.preview, findings.options);
         let (references, statements) =
-            (&writer.references()?, self.statements(options.has(Resolution::NewIds)));
+            (&References::find(writer)?, self.statements(options.has(Resolution::NewIds)));
         let has_statements = !statements.is_empty() && !options.has(Resolution::AssumeUnaffected);
         for pass in 0..PASSES_MAX {
             if pass >= PRECISE_PASSES {
@@ -229,21 +229,21 @@ impl RevertPlan {
     fn add_blamed(
         &self,
         blamed: Vec<BlamedRow>,
-        (tables, references): (&[ChangedTable<'_>], &[Reference]),
+        (tables, references): (&[ChangedTable<'_>], &References<'_>),
         findings: &mut Findings<'_>,
     ) -> Result<(), RevertError> {
         let (mut has_progress, mut obstacle) = (false, None);
         for (number, slot, code, reference, value) in blamed {
             let reason = Reason::OF_SCRIPT[code];
             if let Some(value) =
-                value.filter(|value| references[reference].has_orphan(value, &self.preview.new))
+                value.filter(|value| references.at(reference).has_orphan(value, &self.preview.new))
             {
                 has_progress |= findings.orphans.insert((reference, value));
             } else if slot.is_some_and(|slot| findings.reasons.set(number, slot, reason)) {
                 has_progress = true;
                 let partner = match reason {
-                    Reason::NoParent => &references[reference].link.parent,
-                    Reason::HasChildren => &references[reference].child,
+                    Reason::NoParent => &references.at(reference).link.parent,
+                    Reason::HasChildren => &references.at(reference).child,
                     _ => continue,
                 };
                 findings
@@ -254,7 +254,7 @@ impl RevertPlan {
                     .insert(partner.clone());
             } else if reason == Reason::HasChildren {
                 let why =
-                    format!("rows of {} would lose their parents", references[reference].child);
+                    format!("rows of {} would lose their parents", references.at(reference).child);
                 obstacle = Some(RevertConflict::for_object(&tables[number].name, why));
             } else {
                 let why =

@@ -309,22 +309,12 @@ impl RevertScript<'_> {
             .map_or(Ok(()), |object| writeln!(out, "{};", object.sql))?)
     }
 
-    /// Whether one pass over a whole table is cheaper than a random access for each of these rows.
-    pub(super) fn is_large_share(
-        &self,
-        table: &ChangedTable<'_>,
-        rows: u64,
-    ) -> Result<bool, DiffError> {
-        let live_rows = || self.live.number(&count_sql(&table.name)).map(i64::unsigned_abs);
-        Ok(rows >= MANY_ROWS && (table.is_rebuilt || rows * SORTED_ROWS_PER_WRITE >= live_rows()?))
-    }
-
     /// Drops the indexes that are cheaper to rebuild than to maintain, and returns the statements
     /// that recreate them.
     fn drop_indexes(&self, rows: &TableRows<'_>, out: &mut dyn Write) -> Result<String, DiffError> {
         let (live, table, mut recreate_sql) = (self.live, rows.table, String::new());
         let written = rows.counts.total();
-        if !self.is_large_share(table, written)? {
+        if !is_large_share(live, table, written)? {
             return Ok(recreate_sql);
         }
         let indexes = live
@@ -348,4 +338,14 @@ impl RevertScript<'_> {
         }
         Ok(recreate_sql)
     }
+}
+
+/// Whether one pass over a whole table is cheaper than a random access for each of these rows.
+pub(super) fn is_large_share(
+    live: &FileSchema,
+    table: &ChangedTable<'_>,
+    rows: u64,
+) -> Result<bool, DiffError> {
+    let live_rows = || live.number(&count_sql(&table.name)).map(i64::unsigned_abs);
+    Ok(rows >= MANY_ROWS && (table.is_rebuilt || rows * SORTED_ROWS_PER_WRITE >= live_rows()?))
 }
