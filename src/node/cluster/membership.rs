@@ -56,6 +56,9 @@ pub(in crate::node) struct Membership {
     /// The last takeover, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,
+    /// All members. A leader of release 0.7.0 changes no users or settings unless they are listed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(in crate::node) upgraded: BTreeSet<NodeId>,
     /// All voters, unless a release before 0.7.0 may have been among them when this was written.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(in crate::node) tagging: BTreeSet<NodeId>,

@@ -63,6 +63,7 @@ impl Consensus {
     }
 
     fn accept_members(&mut self, id: EntryId, mut members: Membership, reason: &str) {
+        members.upgraded = members.members.values().map(crate::node::Member::node_id).collect();
         members.tagging = members.configuration().voters().iter().cloned().collect();
         let before = self.memberships.latest();
         members.vouch_for_new_keys(before, id.index, self.transport.keys());

@@ -267,7 +267,7 @@ impl JoinState {
     /// Returns the request fields that identify this node in a call.
     pub(in crate::node) fn introduction(&self) -> MemberRequest {
         let request = MemberRequest::new(self.own.clone());
-        MemberRequest { cluster: self.cluster(), ..request }
+        MemberRequest { cluster: self.cluster(), upgraded: true, ..request }
     }
 }
 
@@ -447,6 +447,7 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
         takeover: membership.takeover.clone(),
         superseded: host.is_superseded(),
         in_doubt: host.distrusts_log(),
+        upgraded: true,
         has_key: Some(host.keys().can_refuse(&membership.cluster)),
         log: log.as_ref().map(LogInfo::new),
         membership: Some(membership.clone()),

@@ -88,6 +88,9 @@ pub(in crate::node) struct NodeInfo {
     /// Whether the node may have lost log entries or its vote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) in_doubt: bool,
+    /// Only release 0.7.0 reads this. It takes a node without it for 0.4.0 or older.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) upgraded: bool,
     /// Only release 0.8.0 reads this. It admits strangers while a member omits it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) has_key: Option<bool>,

@@ -20,6 +20,9 @@ pub(in crate::node) struct MemberRequest {
     /// Whether the caller left the cluster voluntarily at its last shutdown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) left: bool,
+    /// Only a leader of release 0.7.0 reads this. It takes a caller without it for 0.4.0 or older.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) upgraded: bool,
     /// The incarnation (the random name of the data directory) of the called node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) to: Option<String>,
@@ -34,8 +37,8 @@ pub(in crate::node) struct MemberRequest {
 
 impl MemberRequest {
     pub(in crate::node) fn new(member: Member) -> Self {
-        let (cluster, known, left, to, former, history) = Default::default();
-        Self { member, cluster, known, left, to, former, history }
+        let (cluster, known, left, upgraded, to, former, history) = Default::default();
+        Self { member, cluster, known, left, upgraded, to, former, history }
     }
 
     pub(in crate::node) fn from_json(value: &Value) -> Result<Self, CallRefusal> {
@@ -87,12 +90,9 @@ mod tests {
     #[test]
     fn the_encoding_of_a_join_matches_release_0_5_0() {
         let member = json!({"id":"1","incarnation":"i","raft":"a:2","http":"a:1","voter":true});
-        let join = json!({"member":member,"cluster":"c","known":true,"left":true,"history":"h"});
+        let join = json!({"member":member,"upgraded":true,"cluster":"c","known":true,"left":true,
+            "history":"h"});
         assert_eq!(json!(MemberRequest::from_json(&join).unwrap()), join);
-        // Release 0.8.0 also sends this key, but does not read it.
-        let mut flagged = join.clone();
-        flagged["upgraded"] = json!(true);
-        assert_eq!(json!(MemberRequest::from_json(&flagged).unwrap()), join);
         for answer in
             [json!({"cluster":"c","settings":3}), json!({"leader":"a:2"}), json!({"absent":false})]
         {

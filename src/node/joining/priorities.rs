@@ -4,8 +4,8 @@
 //! `{"reached":["3"]}`, the ids of the members that the voter must be able to reach. The response
 //! is a [`RankReport`]. The call changes nothing.
 //!
-//! A member that starts sends the same call to the others, with `{"started":"2/9a3e..."}`. The
-//! leader then asks that member for a new report.
+//! A member that starts sends the same call to the others, with
+//! `{"started":"2/9a3e...","upgraded":true}`. The leader then asks that member for a new report.
 
 use std::thread;
 
@@ -30,6 +30,9 @@ struct RankQuestion {
     /// The caller's Raft id, if the call announces that the caller has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     started: Option<String>,
+    /// Only a leader of release 0.7.0 reads this. It takes a caller without it for 0.4.0 or older.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    upgraded: bool,
 }
 
 impl Neighbours {
@@ -37,7 +40,7 @@ impl Neighbours {
     pub(super) fn announce_start(&self) {
         let own = self.join_state().own();
         let started = Some(own.node_id());
-        let question = json!(RankQuestion { started, reached: Vec::new() });
+        let question = json!(RankQuestion { started, upgraded: true, reached: Vec::new() });
         let members = self.membership().members;
         thread::scope(|scope| {
             for member in members.values().filter(|member| member.id != own.id) {
@@ -64,7 +67,7 @@ impl Neighbours {
     }
 
     pub(super) fn answer_rank(&self, question: &Value) -> Result<Value, JoinError> {
-        let RankQuestion { reached, started } =
+        let RankQuestion { reached, started, .. } =
             RankQuestion::deserialize(question).unwrap_or_default();
         if let Some(id) = started {
             let event = ConsensusEvent::Restarted { id };
