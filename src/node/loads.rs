@@ -50,7 +50,7 @@ pub(super) struct UploadStore {
 }
 
 /// A complete, synced and validated upload. Dropping it releases its reference to the body.
-pub(super) struct StagedBody {
+pub(crate) struct StagedBody {
     body_refs: Arc<BodyRefs>,
     body: Body,
     kind: Kind,

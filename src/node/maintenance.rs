@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use super::handle::Handle;
 use super::handle::writes::Writes;
-use super::proposals::{WriteOptions, internal_statement};
 use super::request_context::RequestContext;
 use super::requests::{Allowance, ProposeError};
 use super::settings::Settings;
+use super::write_request::{Patience, Statements, WriteKind};
 use crate::common::os::Worker;
 use crate::common::settings::Setting;
 use crate::common::stats::{self, Stat};
@@ -32,7 +32,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// A periodic statement.
 struct MaintenanceJob {
     name: &'static str,
-    request: fn() -> (Batch, Vec<u8>),
+    request: fn() -> Statements,
     interval: Setting,
     /// The counter of successful runs.
     done: Stat,
@@ -44,7 +44,7 @@ struct MaintenanceJob {
 
 const VACUUM: MaintenanceJob = MaintenanceJob {
     name: "VACUUM",
-    request: || internal_statement("VACUUM"),
+    request: || Statements::plain(&["VACUUM"]),
     interval: Setting::VACUUM_INTERVAL,
     done: Stat::AutoVacuums,
     failed: Stat::AutoVacuumsFailed,
@@ -53,7 +53,10 @@ const VACUUM: MaintenanceJob = MaintenanceJob {
 
 const OPTIMIZE: MaintenanceJob = MaintenanceJob {
     name: "PRAGMA optimize",
-    request: || optimize_request(ANALYSIS_LIMIT_DEFAULT),
+    request: || {
+        let (batch, payload) = optimize_request(ANALYSIS_LIMIT_DEFAULT);
+        Statements::new(batch, &payload)
+    },
     interval: Setting::OPTIMIZE_INTERVAL,
     done: Stat::AutoOptimizes,
     failed: Stat::AutoOptimizesFailed,
@@ -100,18 +103,11 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> 
 }
 
 fn perform(writes: &Writes, job: &MaintenanceJob) {
-    let (batch, payload) = (job.request)();
+    let kind = WriteKind::internal((job.request)());
     let began = Instant::now();
     let request = RequestContext::default();
     request.keep_undo_log();
-    let result = writes.execute(
-        &request,
-        batch,
-        &payload,
-        WAIT_MAX,
-        Allowance::Usual,
-        &WriteOptions::default(),
-    );
+    let result = writes.execute(&request, &kind, WAIT_MAX, Allowance::Usual, &Patience::default());
     let failure = match result {
         Ok(answer) => answer.outcomes.into_iter().find_map(|outcome| match outcome.result {
             StatementResult::Failed(text) => Some(text),

@@ -19,13 +19,14 @@ use super::cluster::ranking::RankReport;
 use super::cluster::routes::PeerRoutes;
 use super::joining::error::JoinError;
 use super::obstacles::Obstacle;
-use super::proposals::{NewEntry, Proposal, WriterRequest};
+use super::proposals::{NewEntry, Proposal};
 use super::requests::{MemberError, ProposeError};
 use super::scrub::error::{RepairError, RepairRefusal, ScrubError};
 use super::sessions::table::Sessions;
 use super::shared::SharedState;
 use super::status::PeerStatus;
 use super::undo_trimming::UndoTrimming;
+use super::write_request::WriteRequest;
 use crate::engine::check::scrub::Slice;
 use crate::engine::export::snapshot::{Snapshot, SnapshotConnection};
 use crate::engine::files::mark::AppliedState;
@@ -37,7 +38,7 @@ use crate::replication::transport::ReplySlot;
 
 /// An input to the consensus thread.
 pub(super) enum ConsensusEvent {
-    /// Append this command, or the pages it changes, to the log.
+    /// Append this command to the log.
     Propose(Proposal),
     /// Send a read index to `reply`, or drop `reply` if this node does not lead.
     Read { reply: oneshot::Sender<Index> },
@@ -133,7 +134,7 @@ pub(super) enum WriterMessage {
     /// Save entries and apply the committed ones.
     AppendBatch(AppendBatch),
     /// Run a request and propose its changes.
-    Run(WriterRequest),
+    Run(WriteRequest),
     /// Open a read transaction between two batches.
     Snapshot { connection: SnapshotConnection, reply: oneshot::Sender<Result<Snapshot, Fault>> },
     /// Open a short read transaction for a scrub.

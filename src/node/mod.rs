@@ -117,6 +117,7 @@ mod start;
 mod status;
 mod unarchived;
 mod undo_trimming;
+mod write_request;
 mod writer;
 
 #[cfg(test)]
@@ -146,6 +147,7 @@ pub(crate) use handle::history::RestoreLog;
 pub use handle::leadership::Leadership;
 pub use handle::liveness::{Dead, Pulse};
 pub use handle::loads::Restored;
+pub(crate) use handle::loads::UploadOptions;
 pub use handle::previous::PreviousDatabase;
 pub use handle::raft::RaftStatus;
 pub use handle::reads::{Reading, Reads};
@@ -159,7 +161,6 @@ pub use joining::neighbours::Neighbours;
 pub use joining::permissions::Reach;
 pub(crate) use maintenance::{ANALYSIS_LIMIT_DEFAULT, optimize_request};
 pub(crate) use obstacles::Obstacle;
-pub(crate) use proposals::WriteOptions;
 pub(crate) use refill::fetch::Refill;
 pub(crate) use request_context::RequestContext;
 pub use requests::{
@@ -180,5 +181,6 @@ pub use status::{
     BackupsStatus, Cluster, Comparison, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults,
     ScrubReport, ScrubStatus, Status,
 };
+pub(crate) use write_request::{Patience, ScriptOptions, SqlOptions, Statements, WriteKind};
 
 pub(crate) use crate::replication::transport::{CallError, KeyHeaders, UNKNOWN_HEADER};

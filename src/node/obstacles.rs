@@ -8,21 +8,10 @@ use super::saved_copies;
 use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
-use crate::replication::raft::Index;
 
 /// Name prefixes of the files of running work, which deletes them when it ends.
 const TEMPORARY: [&str; 7] =
     ["scratch", "proof", "healing", "rebuilding", "restore", "adopting", ".quorlite-"];
-
-/// The writer thread's progress of erasing up to one cutoff.
-#[derive(Default)]
-pub(super) struct Erasure {
-    pub(super) cutoff: Index,
-    /// The last entry of the log segments that must be removed.
-    pub(super) sealed: Index,
-    /// The entry at which the WAL was truncated.
-    pub(super) checkpointed: Option<Index>,
-}
 
 /// Each message says what remains, and what to do before the command is repeated.
 #[derive(Debug, thiserror::Error)]

@@ -1,17 +1,15 @@
-//! The forms that a write takes between its caller and the log, each with its reply channel.
+//! A log entry that this node proposes, with the callers that wait for it.
 //!
-//! 1. A `Proposal` is a command that is to be appended to the log.
-//! 2. If the leader must run SQL for it, the proposal becomes a `WriterRequest`. The writer thread
-//!    runs the request in the draft (the leader's copy-on-write overlay of the database), which
-//!    yields an `ExecutedRequest`.
-//! 3. Several executed requests share one `PreparedEntry` with their changed pages.
-//! 4. The writer appends that as a `NewEntry`, and responds to the callers once it is applied.
+//! A `Proposal` is the last of a write's three forms, after the request (`WriteRequest`) and the
+//! draft (`Drafted`). Several requests usually share one. Entries that need no SQL, such as a load,
+//! begin in this form. Raft gives a proposal its index, the writer appends it to the log as a
+//! `NewEntry`, and its callers get their responses once it is applied.
 //!
 //! The bytes of a write count as in flight until its caller has a response. `SharedState::admit`
 //! refuses new writes if too many bytes are in flight or disk space is low.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{SendError, Sender, unbounded};
 
@@ -19,23 +17,13 @@ use super::loads::StagedBody;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use super::sessions::request::SessionRequest;
 use super::shared::SharedState;
-use super::undo_trimming::UndoTrimming;
+use super::write_request::WriteRequest;
 use crate::common::memory::{self, Reservation};
 use crate::common::os;
-use crate::common::settings::StateChange;
 use crate::common::stats::{self, Stat};
-use crate::engine::files::mark::Restores;
-use crate::engine::query::readers::Gone;
 use crate::engine::run::outcome::Outcome;
-use crate::engine::running::{self, CurrentWork, WorkKind, WorkPhase, WorkSql};
-use crate::engine::write::apply::ClientOptions;
-use crate::engine::write::drafting::ExistingTables;
-use crate::engine::write::idempotency::IdempotencyKey;
-use crate::replication::command::sender::WriteSender;
-use crate::replication::command::{
-    Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user,
-};
-use crate::replication::raft::{EntryId, Index, Term};
+use crate::replication::command::{Command, Stamp, Work};
+use crate::replication::raft::{EntryId, Term};
 use crate::replication::storage::Entry;
 
 /// A command to append to the log, with its reply channel.
@@ -90,247 +78,9 @@ impl Proposal {
     }
 }
 
-/// What the writer thread runs for a request.
-pub(super) enum WriteJob {
-    Batch(Arc<Batch>),
-    /// An uploaded SQL script of any size.
-    Script(Arc<StagedBody>),
-    /// Statements of a session, whose state can span requests.
-    Call(Arc<SessionRequest>),
-    /// A change of the cluster state: users, backup targets, settings or locks.
-    State(StateChange),
-}
-
-/// A client's request that the leader is to run.
-pub(super) struct WriterRequest {
-    /// The stamp that the request runs with.
-    pub(super) stamp: Stamp,
-    pub(super) job: WriteJob,
-    /// The request as received.
-    pub(super) payload: Vec<u8>,
-    pub(super) reply: AnswerSender,
-    /// Bytes counted as in flight while the request waits.
-    pub(super) bytes: u64,
-    pub(super) allowance: Allowance,
-    /// Whether the request may trim the undo log to obtain disk space.
-    pub(super) undo_use: UndoTrimming,
-    pub(super) options: WriteOptions,
-    /// The request's item in the list of running work, through which it can be killed.
-    pub(super) work: CurrentWork,
-}
-
-/// The writer checks whether a client has disconnected only if its write has waited longer than
-/// this. Ordinary writes therefore cost no system call, and a client that closes its side of the
-/// connection early, as `nc` does, can still write.
-const ABANDONED_AFTER: Duration = Duration::from_millis(100);
-
-/// Per-request options for the writer, including the conditions under which a waiting write is
-/// dropped instead of run.
-#[derive(Clone, Default)]
-pub(crate) struct WriteOptions {
-    /// The sender of a script or a database file. A batch has its sender in its payload instead.
-    pub(crate) upload_sender: Option<WriteSender>,
-    /// What a script does if the database has tables.
-    pub(crate) existing_tables: ExistingTables,
-    /// Whether a script is an ordinary write, which `undo` must not mistake for a restore.
-    pub(crate) is_plain_write: bool,
-    /// What must still hold when a database file is loaded as an undo.
-    pub(crate) undo_basis: Option<UndoBasis>,
-    /// Whether the write is a batch of the write queue, which may hold several requests.
-    pub(crate) is_queued: bool,
-    /// The request is dropped if it has not begun to run by this time.
-    pub(crate) begin_by: Option<Instant>,
-    /// When the request arrived, and a check of whether its client has disconnected.
-    pub(crate) client: Option<(Instant, Gone)>,
-    pub(crate) key: Option<Arc<IdempotencyKey>>,
-    /// Set for the SQL of a client, as opposed to the server's own.
-    pub(crate) client_options: Option<ClientOptions>,
-    /// The arrival time, if the request is a barrier: an empty write that only waits for earlier
-    /// writes.
-    pub(crate) barrier_since: Option<Instant>,
-    /// Whether the request writes only locks.
-    pub(crate) is_lock_request: bool,
-    /// Whether the request may run while other writes are paused, because it is the script for
-    /// which they were paused.
-    pub(crate) passes_hold: bool,
-    /// Whether the request applies the flag `-fk`, which `settings set fk` overrides.
-    pub(crate) is_from_flag: bool,
-    /// The write also clears the unused space of the database, and gets an entry of its own.
-    pub(crate) wipes: bool,
-}
-
-/// The facts on which an undo was planned. Its file takes time to check and replicate, so they are
-/// compared again when its entry is appended.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct UndoBasis {
-    pub(super) restores: Restores,
-    /// The last entry that changed data, or `None` if the user accepts the loss of later writes.
-    pub(super) changed: Option<Index>,
-}
-
-/// The SQL of a request that changes the cluster's setting `fk`.
-pub(super) fn foreign_keys_pragma(is_on: bool) -> &'static str {
-    if is_on { "PRAGMA foreign_keys=ON" } else { "PRAGMA foreign_keys=OFF" }
-}
-
-impl WriteOptions {
-    pub(super) fn setting_foreign_keys(is_on: bool) -> Self {
-        let client = ClientOptions { new_foreign_keys: Some(is_on), stops_on_error: false };
-        Self { client_options: Some(client), ..Self::default() }
-    }
-
-    /// Whether this is a barrier that has waited for more than `ABANDONED_AFTER`, so that every
-    /// earlier write will be checked for a disconnected client before it begins.
-    pub(super) fn is_old_barrier(&self) -> bool {
-        self.barrier_since.is_some_and(|at| os::since(at) > ABANDONED_AFTER)
-    }
-
-    pub(super) fn is_abandoned(&self) -> bool {
-        self.client.as_ref().is_some_and(|(at, gone)| os::since(*at) > ABANDONED_AFTER && gone())
-    }
-}
-
-impl WriterRequest {
-    /// Converts a client's proposal. Panics on any other proposal.
-    pub(super) fn new(proposal: Proposal, shared: &SharedState) -> Self {
-        let Proposal { command, mut body, reply, staged, allowance } = proposal;
-        let ReplyTo::One(reply) = reply else { unreachable!("only a client's request is run") };
-        let job = match (command.work, staged) {
-            (Work::Batch(batch), _) => WriteJob::Batch(Arc::new(batch)),
-            (_, Some(staged)) => WriteJob::Script(staged),
-            _ => unreachable!("a text is staged before it is proposed"),
-        };
-        body.drain(..HEAD_LENGTH);
-        let payload = body;
-        let bytes = payload.len() as u64;
-        shared.add_in_flight(bytes);
-        let (stamp, options, work) =
-            (Stamp::default(), WriteOptions::default(), waiting_work(&job));
-        Self {
-            stamp,
-            job,
-            payload,
-            reply,
-            bytes,
-            allowance,
-            undo_use: UndoTrimming::MayShorten,
-            options,
-            work,
-        }
-    }
-
-    pub(super) fn for_session(
-        session_request: Arc<SessionRequest>,
-        reply: AnswerSender,
-        undo_use: UndoTrimming,
-    ) -> Self {
-        let (job, stamp, allowance) =
-            (WriteJob::Call(session_request), Stamp::default(), Allowance::Usual);
-        let (payload, options, work) = (Vec::new(), WriteOptions::default(), waiting_work(&job));
-        Self { stamp, job, payload, reply, bytes: 0, allowance, undo_use, options, work }
-    }
-
-    pub(super) fn for_state_change(
-        change: StateChange,
-        reply: AnswerSender,
-        options: WriteOptions,
-    ) -> Self {
-        let (job, allowance) = (WriteJob::State(change), Allowance::Reserve);
-        Self {
-            stamp: Stamp::default(),
-            job,
-            payload: Vec::new(),
-            reply,
-            bytes: 0,
-            allowance,
-            undo_use: UndoTrimming::MayShorten,
-            options,
-            work: None,
-        }
-    }
-
-    pub(super) fn session_request(&self) -> Option<&SessionRequest> {
-        if let WriteJob::Call(session_request) = &self.job { Some(session_request) } else { None }
-    }
-
-    /// Returns the only term in which the request may commit, if it has a ticket (with which a
-    /// client can look up the outcome after losing the response).
-    pub(super) fn ticket_term(&self) -> Option<Term> {
-        Some(self.session_request()?.ticket.as_ref()?.term)
-    }
-
-    /// Whether the request continues a transaction that is, or was, open in the draft.
-    pub(super) fn continues(&self) -> bool {
-        self.session_request().is_some_and(|session_request| session_request.call.continues)
-    }
-
-    /// Returns the name of the user who sent the request, if one is recorded.
-    pub(super) fn user(&self) -> Option<String> {
-        let name = split_user(&self.payload).1.filter(|name| !name.is_empty());
-        let recorded = || name.map(|bytes| String::from_utf8_lossy(bytes).into());
-        self.session_request()
-            .map_or_else(recorded, |session_request| session_request.token.sender.user.clone())
-    }
-
-    pub(super) fn is_killed(&self) -> bool {
-        self.work.as_ref().is_some_and(|work| work.is_killed())
-    }
-
-    /// Returns false if the request has been killed. Otherwise it can no longer be killed, and its
-    /// entry may be proposed.
-    pub(super) fn begin_commit(&self) -> bool {
-        self.work.as_ref().is_none_or(|work| work.begin_commit())
-    }
-
-    /// Makes the request killable again, because none of its entries has had an effect.
-    pub(super) fn cancel_commit(&self, phase: WorkPhase) {
-        if let Some(work) = &self.work {
-            work.facts().phase = phase;
-            work.cancel_commit();
-        }
-    }
-
-    pub(super) fn refuse_killed(self, shared: &SharedState) {
-        let reason = self.work.as_ref().and_then(|work| work.refusal());
-        self.refuse(shared, ProposeError::killed(reason.unwrap_or_default()));
-    }
-
-    /// Responds to a request that has committed nothing.
-    pub(super) fn answer_without_entry(self) {
-        drop(self.reply.send(Ok(Answer { index: 0, outcomes: Vec::new() })));
-    }
-
-    /// Fails a request that had no effect.
-    pub(super) fn refuse(self, shared: &SharedState, error: ProposeError) {
-        shared.remove_in_flight(self.bytes);
-        // The caller may have stopped waiting.
-        drop(self.reply.send(Err(error)));
-    }
-}
-
-/// Marks the current thread's item in the list of running work as waiting for the writer, and
-/// returns that item.
-fn waiting_work(job: &WriteJob) -> CurrentWork {
-    let work = running::current()?;
-    let mut facts = work.facts();
-    facts.phase = WorkPhase::Waiting;
-    match (job, facts.kind) {
-        (WriteJob::Batch(batch), WorkKind::Write) => {
-            facts.sql = WorkSql::Batch(Arc::downgrade(batch));
-        }
-        (WriteJob::Call(request), _) if request.opens_transaction() => {
-            facts.kind = WorkKind::Transaction;
-        }
-        (WriteJob::Call(_), WorkKind::Query) => facts.kind = WorkKind::Write,
-        _ => {}
-    }
-    drop(facts);
-    Some(work)
-}
-
 /// A request that has run, with the outcomes to return if its entry is committed.
 pub(super) struct ExecutedRequest {
-    pub(super) request: WriterRequest,
+    pub(super) request: WriteRequest,
     pub(super) outcomes: Vec<Outcome>,
 }
 
@@ -342,25 +92,10 @@ impl ExecutedRequest {
     }
 }
 
-/// An entry ready to be proposed, with the requests that produced it.
-pub(super) struct PreparedEntry {
-    pub(super) command: Command,
-    pub(super) body: Vec<u8>,
-    pub(super) ran: Vec<ExecutedRequest>,
-}
-
-impl PreparedEntry {
-    /// Creates an entry that holds no SQL. Its stamp is set when it is proposed.
-    pub(super) fn new(work: Work, ran: Vec<ExecutedRequest>) -> Self {
-        let command = Command { stamp: Stamp::default(), work };
-        Self { body: command.encode(&[]), command, ran }
-    }
-}
-
 /// The requests of an in-flight entry.
 pub(super) struct ExecutedBatch {
     pub(super) ran: Vec<ExecutedRequest>,
-    /// Counts this entry in `Writer::in_flight` until it is applied.
+    /// Counts this entry in `Proposer::in_flight` until it is applied.
     pub(super) under_way: Option<Arc<()>>,
     /// The only term in which the entry may be proposed.
     pub(super) required_term: Option<Term>,
@@ -542,11 +277,4 @@ impl AnswerQueue {
             (_, waiting) => waiting.answer(Ok(answer)),
         }
     }
-}
-
-/// Returns the batch and the log payload for a statement that the node itself issues. `sql` must
-/// not need escaping in JSON.
-pub(super) fn internal_statement(sql: &str) -> (Batch, Vec<u8>) {
-    let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
-    (batch, format!("[\"{sql}\"]").into_bytes())
 }

@@ -19,7 +19,7 @@ use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::{self, Proposal};
 use crate::node::requests::{Accept, Allowance, AnswerReceiver, ProposeError};
 use crate::node::undo_trimming::UndoTrimming;
-use crate::replication::command::{Command, Stamp, Work};
+use crate::replication::command::{Command, Stamp};
 use crate::replication::raft::Index;
 
 /// Maximum number of pending requests.
@@ -244,19 +244,18 @@ pub(super) fn propose(handle: &Handle, payload: &str) -> Reply {
         statements,
         ..crate::replication::command::Batch::default()
     };
-    let command = Command { stamp: Stamp::default(), work: Work::Batch(batch) };
-    let body = command.encode(payload.as_bytes());
-    let (reply, answer) = oneshot::channel();
-    let allowance = Allowance::Usual;
-    let reply = proposals::ReplyTo::One(reply);
-    let proposal = Proposal { command, body, reply, staged: None, allowance };
+    let kind =
+        crate::node::WriteKind::internal(crate::node::Statements::new(batch, payload.as_bytes()));
+    let limits = (Allowance::Usual, UndoTrimming::MayShorten, crate::node::Patience::default());
+    let channels = handle.channels();
     // The caller detects a rejection by the closed channel.
-    drop(handle.writes().submit(
-        proposal,
-        crate::node::WriteOptions::default(),
-        UndoTrimming::MayShorten,
-    ));
-    answer
+    crate::node::handle::writes::send_to_writer(
+        &channels.writer_queue,
+        &channels.shared,
+        kind,
+        limits,
+    )
+    .unwrap_or_else(|_| oneshot::channel().1)
 }
 
 /// Builds the file that the clients restore. It is in WAL mode, like a backup of a node.

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::world::World;
 use crate::common::settings::{ClusterState, LOCK_KINDS, Record};
 use crate::node::messages::WriterMessage;
-use crate::node::proposals::WriterRequest;
 use crate::node::requests::AnswerReceiver;
-use crate::node::{Handle, WriteOptions};
+use crate::node::write_request::WriteRequest;
+use crate::node::{Handle, WriteKind};
 use crate::replication::command::Command;
 use crate::replication::raft::{Index, NodeId};
 
@@ -59,10 +59,11 @@ impl StateClients {
 
 fn propose(handle: &Handle, edit: impl FnOnce(&mut ClusterState)) -> AnswerReceiver {
     let before = handle.cluster_state().get();
-    let (mut after, (reply, answer)) = (ClusterState::clone(&before), oneshot::channel());
+    let mut after = ClusterState::clone(&before);
     edit(&mut after);
-    let request =
-        WriterRequest::for_state_change(before.change_to(&after), reply, WriteOptions::default());
+    let (kind, shared) = (WriteKind::State(before.change_to(&after)), &handle.channels().shared);
+    let (request, answer) =
+        WriteRequest::admit(kind, crate::node::Allowance::Reserve, shared).expect("it always is");
     handle.channels().writer_queue.send(WriterMessage::Run(request)).expect("it runs");
     answer
 }

@@ -24,7 +24,7 @@ use super::network::{
 use crate::common::os::lock;
 use crate::engine::export::snapshot::Limits;
 use crate::engine::run::fault::Fault;
-use crate::engine::run::meanwhile::do_meanwhile;
+use crate::engine::run::meanwhile::observer;
 use crate::node::bodies::BodyRefs;
 use crate::node::identity::startup;
 use crate::node::peer_requests::PeerInbox;
@@ -241,15 +241,14 @@ impl Node {
         let left = Rc::clone(&running.copy_after);
         left.set(kill_after.unwrap_or(u64::MAX));
         let countdown = Rc::clone(&left);
-        do_meanwhile(move || {
+        let mut copy_when_due = move || {
             let now = countdown.get();
             countdown.set(now.saturating_sub(1));
             if now == 1 {
                 copy_dir(&from, &to);
             }
-        });
-        running.parts.writer.turn(Duration::ZERO);
-        do_meanwhile(|| ());
+        };
+        observer::during(&mut copy_when_due, || running.parts.writer.turn(Duration::ZERO));
         kill_after.is_some() && left.get() == 0
     }
 

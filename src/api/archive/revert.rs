@@ -38,7 +38,7 @@ use crate::engine::history::HistoryPage;
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::running::{self, RunningWork};
 use crate::engine::virtual_file::{TempCopy, VirtualDatabase};
-use crate::node::{Accept, Format, Level, WriteOptions};
+use crate::node::{Accept, Format, Level, ScriptOptions, UploadOptions};
 use crate::recovery::restore::{Archive, Moment};
 use crate::recovery::revert::{
     CheckedFile, DryRun, LoggedCommand, NewestCommands, PlannedRevert, RefusalKind, Rehearsed,
@@ -415,7 +415,8 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         // Truncate the script once it has been read: the node then has its own copy, and the write
         // may need the disk space.
         let mut script = file.reader().chain(streams::from_fn(|_| file.set_length(0).map(|()| 0)));
-        let options = WriteOptions { passes_hold: true, ..upload_options(self.call) };
+        let passing = ScriptOptions { passes_hold: true, ..ScriptOptions::default() };
+        let options = UploadOptions { script: passing, ..upload_options(self.call) };
         let wait_max = api.settings.apply_timeout;
         let answer = node.loads().load_from(
             node.request(),

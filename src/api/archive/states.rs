@@ -25,7 +25,7 @@ use crate::api::{Api, body, temp_db};
 use crate::common::util::streams;
 use crate::engine::export::pages::{Journal, Pages};
 use crate::engine::export::snapshot::Snapshot;
-use crate::node::{Accept, Answer, WriteOptions};
+use crate::node::{Accept, Answer, UploadOptions};
 use crate::recovery::restore::{MOMENT_HEADER, Point};
 
 const STATE_CHANGED: &str = "this is not the state that was shown, because the timeline has \
@@ -111,7 +111,7 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn load_state(
     call: &RouteCall<'_, '_>,
     state: OpenState,
-    options: &WriteOptions,
+    options: &UploadOptions,
 ) -> Result<Answer, ApiError> {
     let OpenState { database, point, virtual_database, temp_guard: _temp_guard, fetched } = state;
     let (name, sources) = if let Some(fetched) = fetched {

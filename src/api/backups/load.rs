@@ -42,7 +42,7 @@ use crate::engine::running;
 use crate::engine::sql::scan::disallowed_pragma;
 use crate::engine::sql::splitter::Splitter;
 use crate::engine::write::drafting::{ExistingTables, HAS_TABLES};
-use crate::node::{Accept, Answer, LoadError, ProposeError, WriteOptions};
+use crate::node::{Accept, Answer, LoadError, ProposeError, ScriptOptions, UploadOptions};
 use crate::recovery::restore::FOREIGN_KEYS_ARE_OFF;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.
@@ -224,12 +224,13 @@ fn load_upload(
     })
 }
 
-fn load_options(call: &RouteCall<'_, '_>) -> WriteOptions {
+fn load_options(call: &RouteCall<'_, '_>) -> UploadOptions {
     let existing_tables =
         if call.has(QueryFlag::NoAppend) { ExistingTables::Refuse } else { ExistingTables::Keep };
     let is_plain_write = call.has(QueryFlag::PlainWrite);
     let passes_hold = call.params.hold.is_some();
-    WriteOptions { existing_tables, is_plain_write, passes_hold, ..upload_options(call) }
+    let script = ScriptOptions { existing_tables, is_plain_write, passes_hold };
+    UploadOptions { script, ..upload_options(call) }
 }
 
 /// Streams the upload to the node. A file that is shorter than its header claims is reported as

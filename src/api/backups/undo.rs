@@ -23,7 +23,7 @@ use crate::common::http::Method;
 use crate::common::util::stop::Stop;
 use crate::engine::export::previous::Previous;
 use crate::engine::history::later_writes::LaterWrites;
-use crate::node::{Accept, Answer, LoadError, RestoreLog, WriteOptions};
+use crate::node::{Accept, Answer, LoadError, RestoreLog, UploadOptions};
 use crate::recovery::restore::Moment;
 
 const NO_RESTORE: &str = "there is nothing to undo: no restore is recorded. To revert a statement, \
@@ -90,7 +90,7 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
             .into());
         }
         let basis = if is_named { log.if_no_other_restore() } else { log.if_unchanged() };
-        let options = WriteOptions { undo_basis: Some(basis), ..upload_options(call) };
+        let options = UploadOptions { undo_basis: Some(basis), ..upload_options(call) };
         let options = with_file_name(options, format!("the state before entry {entry}"));
         let undo_entry = restore.reverse(call, &options)?;
         if is_named {
@@ -165,7 +165,7 @@ impl Restore {
     }
 
     /// Loads the state before the restore. Returns the entry of that load.
-    fn reverse(self, call: &RouteCall<'_, '_>, options: &WriteOptions) -> Result<u64, ApiError> {
+    fn reverse(self, call: &RouteCall<'_, '_>, options: &UploadOptions) -> Result<u64, ApiError> {
         let Some(mut previous) = self.previous else {
             let answer = load_state_before(call, self.entry, options)?;
             return checked(&answer).map_err(|reason| out_of_reach(self.entry, conflict(reason)));
@@ -193,7 +193,7 @@ impl Restore {
 fn load_state_before(
     call: &RouteCall<'_, '_>,
     entry: u64,
-    options: &WriteOptions,
+    options: &UploadOptions,
 ) -> Result<Answer, ApiError> {
     // The state is read from the undo log, so that log must not be trimmed to make space for it.
     call.node.request().keep_undo_log();

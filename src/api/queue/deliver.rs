@@ -24,7 +24,7 @@ use crate::common::util::error_code::{ErrorCode, QUEUED_HEADER, UNDO_LOST_HEADER
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::running::{QUEUED, WorkClient, WorkKind, killed_position};
 use crate::engine::write::apply::ClientOptions;
-use crate::node::{Allowance, Handle, ProposeError, WriteOptions};
+use crate::node::{Allowance, Handle, Patience, ProposeError, SqlOptions, Statements, WriteKind};
 use crate::replication::command::sender::{SENDER_HEADER, WriteSender, split_sender};
 use crate::replication::command::{Batch, Statement};
 
@@ -113,15 +113,15 @@ impl BatchSender {
         let new_foreign_keys =
             turns_keys_on(SqlEndpoint::Execute, &batch.statements).then_some(true);
         let client_options = Some(ClientOptions { new_foreign_keys, stops_on_error: false });
-        let options = WriteOptions { is_queued: true, client_options, ..WriteOptions::default() };
+        let options = SqlOptions { key: None, client: client_options, is_queued: true };
+        let kind = WriteKind::Sql(Statements::new(batch, &payload), options);
         let answer = stats::timed_write(|| {
             node.writes().execute(
                 node.request(),
-                batch,
-                &payload,
+                &kind,
                 self.apply_timeout,
                 Allowance::Usual,
-                &options,
+                &Patience::default(),
             )
         });
         work.finish().map_err(|reason| BatchWriteError::Killed(work.killed_at(), reason))?;

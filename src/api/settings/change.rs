@@ -24,7 +24,7 @@ use crate::common::os;
 use crate::common::settings::calls::SettingsQuery;
 use crate::common::settings::{ClusterState, STATE_BYTES_MAX};
 use crate::common::util::hex;
-use crate::node::{StateError, WriteOptions};
+use crate::node::{Patience, StateError};
 
 /// The header of a forwarded request. Its value is a random string, a space, and the hex-encoded id
 /// of the forwarding member.
@@ -137,15 +137,14 @@ impl RouteCall<'_, '_> {
         &self,
         edit: impl FnMut(&mut ClusterState) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
-        let options = WriteOptions {
+        let patience = Patience {
             begin_by: os::now().checked_add(self.params.timeout()),
             client: Some((os::now(), self.gone())),
-            ..WriteOptions::default()
         };
         let result = self.node.cluster_state().change(
             self.node.request(),
             &self.author(),
-            &options,
+            &patience,
             edit,
         )?;
         self.await_members();

@@ -20,7 +20,7 @@ use crate::api::encode::errors::ApiError;
 use crate::common::os;
 use crate::common::settings::{ClusterState, ClusterValue, Record};
 use crate::common::util::advice::advice;
-use crate::node::{Handle, StateError, WriteOptions};
+use crate::node::{Handle, Patience, StateError};
 use crate::recovery::backup::{BackupHandle, InheritedTargets, TargetSpec};
 
 /// A record in the cluster state which shows that `init` has copied the founder's configuration, so
@@ -141,8 +141,7 @@ impl FounderCopies {
             return false;
         };
         let changed = self.edit_copies(&|state| files.make_copies(state));
-        let begin =
-            || self.node.cluster_state().begin(self.node.request(), &WriteOptions::default());
+        let begin = || self.node.cluster_state().begin(self.node.request(), &Patience::default());
         match changed.and_then(|()| begin().map_err(StateError::Propose)) {
             Ok(()) => files.warnings.iter().for_each(|warning| log::warn!("{warning}")),
             Err(StateError::Propose(_)) => return false,
@@ -158,7 +157,7 @@ impl FounderCopies {
         self.node.cluster_state().change(
             self.node.request(),
             "the box of init",
-            &WriteOptions::default(),
+            &Patience::default(),
             |state| {
                 edit(state);
                 Ok(())

@@ -33,7 +33,9 @@ use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::engine::write::apply::ClientOptions;
 use crate::engine::write::idempotency::SkipReason;
-use crate::node::{Allowance, Answer, Level, ProposeError, WriteOptions};
+use crate::node::{
+    Allowance, Answer, Level, Patience, ProposeError, SqlOptions, Statements, WriteKind,
+};
 use crate::replication::command::{Batch, Statement};
 
 /// Appended to the error of a killed write that has an idempotency key. A kill ends only one
@@ -86,33 +88,23 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let allowance =
         if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
-    let client_options = Some(client_options(call, &batch, result_options.endpoint));
-    let write_options = WriteOptions {
-        begin_by,
-        client: Some((mode.started, call.gone())),
-        key,
-        client_options,
-        is_queued: call.is_forwarded_batch(),
-        ..WriteOptions::default()
-    };
+    let patience = Patience { begin_by, client: Some((mode.started, call.gone())) };
+    let client = Some(client_options(call, &batch, result_options.endpoint));
+    let options = SqlOptions { key: key.clone(), client, is_queued: call.is_forwarded_batch() };
+    let kind = WriteKind::Sql(Statements::new(batch, &payload), options);
 
     // This blocks until the write is committed or has failed. Meanwhile, `/ps` lists it.
     let written = stats::timed_write(|| {
         let work = call.begin_write();
-        let answer = call.node.writes().execute(
-            call.node.request(),
-            batch,
-            &payload,
-            wait_max,
-            allowance,
-            &write_options,
-        );
-        let caution = if write_options.key.is_some() { OTHER_ATTEMPTS } else { "" };
+        let answer =
+            call.node.writes().execute(call.node.request(), &kind, wait_max, allowance, &patience);
+        let caution = if key.is_some() { OTHER_ATTEMPTS } else { "" };
         work.finish().map_err(|reason| ProposeError::killed(reason + caution)).and(answer)
     });
+    drop(kind);
 
     // Only a write with an idempotency key can have been skipped.
-    let skip_reason = write_options.key.and_then(|key| os::lock(&key.skip_reason).take());
+    let skip_reason = key.and_then(|key| os::lock(&key.skip_reason).take());
     Ok(match (written, skip_reason) {
         // The statements have run. The outcomes include the errors of those that failed.
         (Ok(answer), None) => results(call, answer, held, mode),

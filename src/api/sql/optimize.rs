@@ -9,7 +9,8 @@ use crate::api::encode::reply;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::engine::run::outcome::StatementResult;
 use crate::node::{
-    ANALYSIS_LIMIT_DEFAULT, Allowance, ProposeError, WriteOptions, optimize_request,
+    ANALYSIS_LIMIT_DEFAULT, Allowance, Patience, ProposeError, Statements, WriteKind,
+    optimize_request,
 };
 
 pub(in crate::api) fn optimize(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -26,13 +27,14 @@ pub(in crate::api) fn optimize(call: &mut RouteCall<'_, '_>) -> RouteResult {
         sender.append_to(&mut payload);
     }
     let (work, wait_max) = (call.begin_write(), call.api.settings.apply_timeout);
+    let (kind, patience) =
+        (WriteKind::internal(Statements::new(batch, &payload)), Patience::default());
     let answer = call.node.writes().execute(
         call.node.request(),
-        batch,
-        &payload,
+        &kind,
         wait_max,
         Allowance::Usual,
-        &WriteOptions::default(),
+        &patience,
     );
     let answer = work.finish().map_err(ProposeError::killed).and(answer)?;
     let mut tables = 0;

@@ -7,7 +7,7 @@
 
 use crate::api::call::RouteCall;
 use crate::common::os;
-use crate::node::WriteOptions;
+use crate::node::UploadOptions;
 use crate::recovery::revert::LastWrite;
 use crate::replication::command::sender::{
     CallerId, SENDER_HEADER, UNFINISHED_HEADER, WriteSender, are_caller_ids,
@@ -40,12 +40,12 @@ pub(in crate::api) fn recorded_sender(
     })
 }
 
-/// Returns the write options that record who has sent an upload, or has requested a restore or an
+/// Returns the options that record who has sent an upload, or has requested a restore or an
 /// undo.
-pub(in crate::api) fn upload_options(call: &RouteCall<'_, '_>) -> WriteOptions {
+pub(in crate::api) fn upload_options(call: &RouteCall<'_, '_>) -> UploadOptions {
     let user = writing_user(call);
     let mut options =
-        WriteOptions { upload_sender: recorded_sender(call, user), ..WriteOptions::default() };
+        UploadOptions { sender: recorded_sender(call, user), ..UploadOptions::default() };
     if let Some(name) = &call.params.file_name {
         options = with_file_name(options, name.clone());
     }
@@ -53,8 +53,8 @@ pub(in crate::api) fn upload_options(call: &RouteCall<'_, '_>) -> WriteOptions {
 }
 
 /// Makes the history record `name` as the source of a load.
-pub(in crate::api) fn with_file_name(mut options: WriteOptions, name: String) -> WriteOptions {
-    options.upload_sender.get_or_insert_default().file_name = Some(name);
+pub(in crate::api) fn with_file_name(mut options: UploadOptions, name: String) -> UploadOptions {
+    options.sender.get_or_insert_default().file_name = Some(name);
     options
 }
 

@@ -1,23 +1,37 @@
-//! Per-thread callbacks that let the writer thread do other work during a long statement.
+//! Lets the writer thread do other work during long work on the database.
 //!
 //! The writer thread both runs SQL and maintains the Raft log, so a long statement must not block
-//! it completely. There are two hooks:
+//! it completely. It lends a closure for the duration of the work, and SQLite's callbacks find that
+//! closure in a scoped thread-local, because they get no argument from the caller:
 //!
-//! * The callback of `do_meanwhile` is called by the progress handler. Each VFS write calls it too,
+//! * The closure of `during` is called by the progress handler. Each VFS write calls it too,
 //!   because a single SQLite instruction, such as merging a sort, can take long.
-//! * The callback of `with_pauses` is called only between statements and instructions, so it may
-//!   use other connections.
+//! * The closure of `with_pauses` is called only between statements and instructions, so it may use
+//!   other connections.
 
-use std::cell::RefCell;
+use scoped_tls_hkt::scoped_thread_local;
 
-thread_local! {
-    static CALLBACK: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
+scoped_thread_local!(static mut CALLBACK: for<'c> &'c mut (dyn FnMut() + 'c));
+
+scoped_thread_local!(static mut PAUSE: for<'p> &'p mut (dyn FnMut() + 'p));
+
+/// Runs `work`, and calls `callback` thousands of times a second meanwhile. `callback` must not use
+/// SQLite.
+pub(crate) fn during<T>(callback: &mut dyn FnMut(), work: impl FnOnce() -> T) -> T {
+    CALLBACK.set(callback, work)
 }
 
-scoped_tls_hkt::scoped_thread_local!(static mut PAUSE: for<'p> &'p mut (dyn FnMut() + 'p));
+/// Calls the callback of the enclosing `during`, if any.
+pub(crate) fn run() {
+    #[cfg(test)]
+    observer::notify();
+    if CALLBACK.is_set() {
+        CALLBACK.with(|callback| callback());
+    }
+}
 
-/// Runs `work`, and calls `pause` between its statements and their instructions. Unlike the
-/// thread's callback, `pause` is never called from a VFS, so it may use other connections.
+/// Runs `work`, and calls `pause` between its statements and their instructions. `pause` is never
+/// called from a VFS, so it may use other connections.
 pub(in crate::engine) fn with_pauses<T>(pause: &mut dyn FnMut(), work: impl FnOnce() -> T) -> T {
     PAUSE.set(pause, work)
 }
@@ -29,29 +43,24 @@ pub(super) fn pause() {
     }
 }
 
-/// Sets this thread's callback. It runs thousands of times a second and must not use the
-/// connection.
-pub fn do_meanwhile(callback: impl FnMut() + 'static) {
-    CALLBACK.set(Some(Box::new(callback)));
-}
+/// Lets the node simulation kill a node at any point at which the callback could run.
+#[cfg(test)]
+pub(crate) mod observer {
+    scoped_tls_hkt::scoped_thread_local!(static mut OBSERVER: for<'o> &'o mut (dyn FnMut() + 'o));
 
-/// Runs this thread's callback, if any.
-pub(crate) fn run() {
-    CALLBACK.with(|callback| {
-        // The callback may re-enter this function.
-        if let Ok(mut callback) = callback.try_borrow_mut()
-            && let Some(callback) = &mut *callback
-        {
-            callback();
+    pub(crate) fn during<T>(observer: &mut dyn FnMut(), work: impl FnOnce() -> T) -> T {
+        OBSERVER.set(observer, work)
+    }
+
+    pub(super) fn notify() {
+        if OBSERVER.is_set() {
+            OBSERVER.with(|observer| observer());
         }
-    });
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-    use std::rc::Rc;
-
     use super::*;
     use crate::engine::run::connection::WriterSettings;
     use crate::engine::run::{connection, instruction_limit};
@@ -63,15 +72,14 @@ mod tests {
         let interrupter = instruction_limit::Interrupter::default();
         let writer =
             connection::open_writer(&path, WriterSettings::default(), interrupter).unwrap();
-        let calls = Rc::new(Cell::new(0));
-        let counted = Rc::clone(&calls);
-        do_meanwhile(move || counted.set(counted.get() + 1));
+        let (mut reading, mut writing) = (0, 0);
         let count = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 9999)
             SELECT count(*) FROM n";
-        writer.connection.query_row(count, [], |_| Ok(())).unwrap();
-        let counted = calls.get();
-        assert!(counted > 10, "{counted} calls amid many instructions");
-        writer.connection.execute_batch("CREATE TABLE t(a)").unwrap();
-        assert!(calls.get() > counted, "a call for each write");
+        during(&mut || reading += 1, || writer.connection.query_row(count, [], |_| Ok(())))
+            .unwrap();
+        assert!(reading > 10, "{reading} calls amid many instructions");
+        let create = || writer.connection.execute_batch("CREATE TABLE t(a)");
+        during(&mut || writing += 1, create).unwrap();
+        assert!(writing > 0, "a call for each write");
     }
 }

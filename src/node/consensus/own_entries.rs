@@ -7,13 +7,16 @@
 use std::time::Duration;
 
 use super::Consensus;
+use super::proposing::to_propose_error;
 use super::reconfiguration::StepOutcome;
 use crate::common::stats::{self, Stat};
 use crate::node::cluster::describe;
 use crate::node::cluster::membership::Membership;
 use crate::node::joining::error::JoinError;
-use crate::node::proposals::{Proposal, WriteOptions, foreign_keys_pragma, internal_statement};
+use crate::node::messages::WriterMessage;
+use crate::node::proposals::Proposal;
 use crate::node::requests::{Allowance, AnswerReceiver, MemberError};
+use crate::node::write_request::{Statements, WriteKind, WriteRequest};
 use crate::replication::command::{Work, clock_step};
 use crate::replication::raft::{EntryId, Refusal};
 
@@ -85,11 +88,8 @@ impl Consensus {
         {
             return;
         }
-        let answer = self.flags.wants_foreign_keys().then(|| {
-            let options =
-                WriteOptions { is_from_flag: true, ..WriteOptions::setting_foreign_keys(true) };
-            self.propose_internal(foreign_keys_pragma(true), options)
-        });
+        let flag = || WriteKind::ForeignKeysFlag(Statements::foreign_keys(true));
+        let answer = self.flags.wants_foreign_keys().then(|| self.run_internal(flag()));
         self.flags.record_proposed(self.core.last().index, answer);
     }
 
@@ -113,15 +113,24 @@ impl Consensus {
         let ahead = Duration::from_millis(self.shared.reset_time());
         log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
         // Append an entry so that later leaders learn the new time.
-        drop(self.propose_internal("SELECT 1", WriteOptions::default()));
+        drop(self.run_internal(WriteKind::internal(Statements::plain(&["SELECT 1"]))));
         Ok(())
     }
 
-    /// Proposes a statement on the leader's own behalf. It may use the reserved disk space.
-    fn propose_internal(&mut self, sql: &str, options: WriteOptions) -> AnswerReceiver {
-        let ((batch, payload), (reply, answer)) = (internal_statement(sql), oneshot::channel());
-        let proposal = Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Reserve);
-        self.propose_with(proposal, options);
-        answer
+    /// Has the writer thread run a statement on the leader's own behalf. It may use the reserved
+    /// disk space.
+    pub(super) fn run_internal(&mut self, kind: WriteKind) -> AnswerReceiver {
+        let leads = self.core.check_leads().map_err(to_propose_error);
+        match leads.and_then(|()| WriteRequest::admit(kind, Allowance::Reserve, &self.shared)) {
+            Ok((request, answer)) => {
+                self.writer.send(WriterMessage::Run(request));
+                answer
+            }
+            Err(error) => {
+                let (reply, answer) = oneshot::channel();
+                drop(reply.send(Err(error)));
+                answer
+            }
+        }
     }
 }

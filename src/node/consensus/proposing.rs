@@ -20,41 +20,23 @@
 
 use super::Consensus;
 use crate::common::os;
-use crate::node::messages::{AppendBatch, WriterMessage};
-use crate::node::proposals::{
-    NewEntry, PendingReply, Proposal, ReplyTo, WriteOptions, WriterRequest,
-};
+use crate::node::messages::AppendBatch;
+use crate::node::proposals::{NewEntry, PendingReply, Proposal, ReplyTo};
 use crate::node::requests::ProposeError;
 use crate::replication::command::{Command, Stamp, Work, restamp};
 use crate::replication::raft::{Core, EntryId, EntryKind, NO_ID, Ready, Refusal, Role, noop_body};
 use crate::replication::storage::Entry;
 
 impl Consensus {
-    /// Admits a proposal, then sends SQL to the writer thread and appends anything else to the log.
+    /// Appends a proposal to the log, unless the node cannot accept more writes.
     pub(super) fn propose(&mut self, proposal: Proposal) {
-        self.propose_with(proposal, WriteOptions::default());
-    }
-
-    pub(super) fn propose_with(&mut self, proposal: Proposal, options: WriteOptions) {
         // The requests that produced a page entry were already admitted before they ran.
         if !matches!(proposal.command.work, Work::Pages(_))
             && let Err(error) = self.shared.admit(&proposal)
         {
             return proposal.refuse(error);
         }
-        if matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. }) {
-            return self.send_to_writer(proposal, options);
-        }
         self.propose_as_is(proposal);
-    }
-
-    /// Sends a request to the writer thread, which runs it and proposes its entry.
-    fn send_to_writer(&mut self, proposal: Proposal, options: WriteOptions) {
-        if let Err(refusal) = self.core.check_leads() {
-            return proposal.refuse(to_propose_error(refusal));
-        }
-        let request = WriterRequest { options, ..WriterRequest::new(proposal, &self.shared) };
-        self.writer.send(WriterMessage::Run(request));
     }
 
     /// Gives a command the next index of the log, or refuses it.
@@ -175,7 +157,7 @@ fn assign_index(core: &mut Core, proposal: &Proposal) -> Result<EntryId, Propose
     core.propose().map_err(to_propose_error)
 }
 
-fn to_propose_error(refusal: Refusal) -> ProposeError {
+pub(super) fn to_propose_error(refusal: Refusal) -> ProposeError {
     match refusal {
         Refusal::Transferring => ProposeError::Transferring,
         _ => ProposeError::NotLeader,

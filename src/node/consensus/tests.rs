@@ -8,8 +8,9 @@ use crate::node::bodies::BodyRefs;
 use crate::node::clocks::{self, SkewReading};
 use crate::node::messages::IncomingMessage;
 use crate::node::peer_requests::{PeerInbox, SnapshotProvider};
-use crate::node::proposals::{Proposal, WriterRequest, internal_statement};
+use crate::node::proposals::Proposal;
 use crate::node::requests::{Allowance, AnswerReceiver, ProposeError};
+use crate::node::write_request::{Statements, WriteKind};
 use crate::replication::command::Work;
 use crate::replication::raft::{
     Content, EntryId, HardState, Head, Message, Payload, ProvenanceTag,
@@ -84,19 +85,15 @@ fn leader(dir: &std::path::Path) -> (Consensus, Receiver<WriterMessage>) {
 }
 
 fn propose(consensus: &mut Consensus) -> AnswerReceiver {
-    let (batch, payload) = internal_statement("PRAGMA foreign_keys=ON");
-    let (reply, answer) = oneshot::channel();
-    let proposal = Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Usual);
-    consensus.step(ConsensusEvent::Propose(proposal));
-    answer
+    consensus.run_internal(WriteKind::internal(Statements::foreign_keys(true)))
 }
 
 /// Acts as the writer thread, but proposes an empty entry in place of each request.
 fn run_requests(consensus: &mut Consensus, writer_queue: &Receiver<WriterMessage>) {
     for order in writer_queue.try_iter() {
-        if let WriterMessage::Run(WriterRequest { reply, bytes, .. }) = order {
-            consensus.shared.remove_in_flight(bytes);
-            let proposal = Proposal::new(Work::Read, b"[]", reply, Allowance::Reserve);
+        if let WriterMessage::Run(request) = order {
+            request.end_flight(&consensus.shared);
+            let proposal = Proposal::new(Work::Read, b"[]", request.reply, Allowance::Reserve);
             consensus.step(ConsensusEvent::Propose(proposal));
         }
     }

@@ -21,10 +21,11 @@ use crate::common::settings::{
 };
 use crate::node::identity::monitor::IdentityMonitor;
 use crate::node::messages::{NodeChannels, WriterMessage};
-use crate::node::proposals::{WriteOptions, WriterRequest};
 use crate::node::request_context::RequestContext;
-use crate::node::requests::ProposeError;
+use crate::node::requests::{Allowance, ProposeError};
 use crate::node::shared::SharedState;
+use crate::node::undo_trimming::UndoTrimming;
+use crate::node::write_request::{Patience, WriteKind};
 
 /// How long a caller waits for a majority's confirmation, or for a writer that a fault has stalled.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -100,7 +101,7 @@ impl StateStore {
         &self,
         request: &RequestContext,
         author: &str,
-        options: &WriteOptions,
+        patience: &Patience,
         mut edit: impl FnMut(&mut ClusterState) -> Result<T, E>,
     ) -> Result<T, StateError<E>> {
         let began = os::now();
@@ -113,7 +114,7 @@ impl StateStore {
             } else if after.encode().len() > STATE_BYTES_MAX.max(before.encode().len()) {
                 return Err(StateError::TooLarge);
             } else {
-                let proposed = self.propose_change(request, before.change_to(&after), options);
+                let proposed = self.propose_change(request, before.change_to(&after), patience);
                 log_change(author, &proposed, &before.describe_change_to(&after));
                 match proposed {
                     Err(ProposeError::Transferring) if os::since(began) < WAIT_MAX => {
@@ -133,11 +134,11 @@ impl StateStore {
     pub(crate) fn begin(
         &self,
         request: &RequestContext,
-        options: &WriteOptions,
+        patience: &Patience,
     ) -> Result<(), ProposeError> {
         let empty = ClusterState::default();
         if !self.get().has_begun() {
-            self.propose_change(request, empty.change_to(&empty), options)?;
+            self.propose_change(request, empty.change_to(&empty), patience)?;
         }
         Ok(())
     }
@@ -154,7 +155,7 @@ impl StateStore {
         &self,
         request: &RequestContext,
         change: StateChange,
-        options: &WriteOptions,
+        patience: &Patience,
     ) -> Result<bool, ProposeError> {
         if let Some(reason) = self.monitor.wiped_member_error() {
             return Err(ProposeError::NotReady(reason));
@@ -162,9 +163,9 @@ impl StateStore {
         self.disk.open_reserve_if_short()?;
         let _permit = self.shared.request_gate.enter(request.admission());
         self.health.check_fault(false)?;
-        let (reply, answer) = oneshot::channel();
-        let write = WriterRequest::for_state_change(change, reply, options.clone());
-        self.writer.send(WriterMessage::Run(write)).map_err(|_| ProposeError::Stopped)?;
+        let limits = (Allowance::Reserve, UndoTrimming::MayShorten, patience.clone());
+        let answer =
+            writes::send_to_writer(&self.writer, &self.shared, WriteKind::State(change), limits)?;
         Ok(writes::wait(&self.shared, request, &answer, WAIT_MAX)?.index > 0)
     }
 }

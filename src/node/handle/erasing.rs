@@ -12,10 +12,10 @@ use super::writes::Writes;
 use crate::engine::run::outcome::StatementResult;
 use crate::node::messages::{NodeChannels, WriterMessage, ask};
 use crate::node::obstacles::{self, Obstacle};
-use crate::node::proposals::WriteOptions;
 use crate::node::request_context::RequestContext;
 use crate::node::requests::Allowance;
-use crate::replication::command::{Batch, Statement, Value};
+use crate::node::write_request::{Patience, Statements, WriteKind};
+use crate::replication::command::{Statement, Value};
 use crate::replication::raft::Index;
 
 /// Returns the statements that remove deleted values from live rows that SQLite maintains: a
@@ -61,13 +61,11 @@ impl Erasing {
         request: &RequestContext,
         wait_max: Duration,
     ) -> Result<(), String> {
-        let run = |sql: &str, wipes: bool| {
-            let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
-            let payload = serde_json::json!([sql]).to_string();
-            let options = WriteOptions { wipes, ..WriteOptions::default() };
+        let run = |sql: &str, kind: fn(Statements) -> WriteKind| {
+            let kind = kind(Statements::plain(&[sql]));
             let answer = self
                 .writes
-                .execute(request, batch, payload.as_bytes(), wait_max, Allowance::Reserve, &options)
+                .execute(request, &kind, wait_max, Allowance::Reserve, &Patience::default())
                 .map_err(|error| error.to_string())?;
             match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
                 Some(StatementResult::Failed(reason)) => Err(format!("{sql}: {reason}")),
@@ -78,11 +76,11 @@ impl Erasing {
         for rows in cleanups.map_err(|error| error.to_string())? {
             for value in &rows.values {
                 if let Value::Text(sql) = value {
-                    run(sql, false)?;
+                    run(sql, WriteKind::internal)?;
                 }
             }
         }
-        run(WIPE_LABEL, true)
+        run(WIPE_LABEL, WriteKind::Wipe)
     }
 
     /// Makes one attempt to erase this node's files up to the undo log's cutoff, and returns what

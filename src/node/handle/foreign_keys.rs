@@ -10,12 +10,12 @@ use super::database::LocalDatabase;
 use super::writes::Writes;
 use crate::common::settings::overrides_foreign_keys;
 use crate::engine::run::outcome::StatementResult;
+use crate::engine::write::apply::ClientOptions;
 use crate::node::messages::NodeChannels;
-use crate::node::proposals::{WriteOptions, foreign_keys_pragma, internal_statement};
 use crate::node::request_context::RequestContext;
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::shared::SharedState;
-use crate::replication::command::Work;
+use crate::node::write_request::{Patience, SqlOptions, Statements, WriteKind};
 
 /// Reads and changes the cluster's setting `fk`.
 pub(crate) struct ForeignKeys {
@@ -69,10 +69,11 @@ impl ForeignKeys {
         /// This timeout runs only while a fault stalls the writer.
         const WAIT_MAX: Duration = Duration::from_secs(10);
         let is_on = is_on.unwrap_or(self.has_flag);
-        let (batch, payload) = internal_statement(foreign_keys_pragma(is_on));
-        let params = (Allowance::Reserve, None, &WriteOptions::setting_foreign_keys(is_on));
+        let client = Some(ClientOptions { new_foreign_keys: Some(is_on), stops_on_error: false });
+        let options = SqlOptions { client, ..SqlOptions::default() };
+        let kind = WriteKind::Sql(Statements::foreign_keys(is_on), options);
         let answer =
-            self.writes.propose(request, Work::Batch(batch), &payload, WAIT_MAX, params)?;
+            self.writes.run(request, &kind, WAIT_MAX, Allowance::Reserve, &Patience::default())?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
             Some(StatementResult::Failed(reason)) => Err(ProposeError::Refused(reason)),
             _ => Ok(()),

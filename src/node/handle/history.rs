@@ -8,13 +8,13 @@
 use std::sync::Arc;
 
 use super::database::LocalDatabase;
+use super::loads::UndoBasis;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::Restores;
 use crate::engine::history::later_writes::LaterWrites;
 use crate::engine::history::{self, HistoryPage, LoggedStatement};
 use crate::engine::undo_log::UndoError;
 use crate::node::messages::NodeChannels;
-use crate::node::proposals::UndoBasis;
 use crate::node::shared::SharedState;
 use crate::replication::raft::{EntryKind, Index};
 use crate::replication::storage::{ReadError, Reader};

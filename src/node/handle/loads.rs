@@ -20,17 +20,20 @@ use super::raft::RaftStatus;
 use super::writes::{STALL_CHECK_EVERY, Writes};
 use crate::common::os;
 use crate::engine::files::lineage::Lineage;
+use crate::engine::files::mark::Restores;
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::running;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, UploadStore, stalled};
 use crate::node::messages::{ConsensusEvent, NodeChannels};
-use crate::node::proposals::{UndoBasis, WriteOptions};
+use crate::node::proposals::Proposal;
 use crate::node::request_context::RequestContext;
 use crate::node::requests::{Accept, Allowance, Answer, LoadError, ProposeError};
 use crate::node::shared::SharedState;
 use crate::node::undo_trimming::UndoTrimming;
-use crate::replication::command::Work;
-use crate::replication::raft::EntryId;
+use crate::node::write_request::{Patience, ScriptOptions, WriteKind};
+use crate::replication::command::sender::WriteSender;
+use crate::replication::command::{Command, Work};
+use crate::replication::raft::{EntryId, Index};
 
 /// How long an undo waits for the entries at the end of the log to be applied, before it looks
 /// again.
@@ -47,6 +50,25 @@ pub enum Restored {
     Loaded,
     /// The database was not empty and is unchanged.
     NotEmpty,
+}
+
+/// How an upload is loaded. Whether it is a database file or a script is known only once it has
+/// arrived.
+#[derive(Clone, Default)]
+pub(crate) struct UploadOptions {
+    pub(crate) sender: Option<WriteSender>,
+    pub(crate) script: ScriptOptions,
+    /// What must still hold when a database file is loaded as an undo.
+    pub(crate) undo_basis: Option<UndoBasis>,
+}
+
+/// The facts on which an undo was planned. Its file takes time to check and replicate, so they are
+/// compared again when its entry is appended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UndoBasis {
+    pub(super) restores: Restores,
+    /// The last entry that changed data, or `None` if the user accepts the loss of later writes.
+    pub(super) changed: Option<Index>,
 }
 
 /// Turns an uploaded file into the log entry that loads it.
@@ -93,7 +115,7 @@ impl Loads {
         accept: Accept,
         wait_max: Duration,
         origin: Option<&Lineage>,
-        options: &WriteOptions,
+        options: &UploadOptions,
     ) -> Result<Answer, LoadError> {
         self.load_over(request, upload, accept, wait_max, (Replaces::Anything, origin), options)
     }
@@ -113,7 +135,7 @@ impl Loads {
             Accept::File,
             wait_max,
             (Replaces::OnlyEmpty, Some(origin)),
-            &WriteOptions::default(),
+            &UploadOptions::default(),
         )?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
             None => Ok(Restored::Loaded),
@@ -138,8 +160,11 @@ impl Loads {
         staged.follows = Some(last);
         self.replicate_body(&staged).map_err(LoadError::Propose)?;
         let (work, origin) = (staged.work(Replaces::Anything), Lineage::default().to_string());
-        let params = (Allowance::Reserve, Some(&Arc::new(staged)), &WriteOptions::default());
-        let answer = self.writes.propose(request, work, origin.as_bytes(), LOAD_WAIT_MAX, params);
+        let staged = Arc::new(staged);
+        let answer = self.writes.propose(request, &work, LOAD_WAIT_MAX, &|work, reply| {
+            let proposal = Proposal::new(work, origin.as_bytes(), reply, Allowance::Reserve);
+            Proposal { staged: Some(Arc::clone(&staged)), ..proposal }
+        });
         if answer.map_err(LoadError::Propose)?.outcomes.is_empty() {
             return Ok(());
         }
@@ -155,7 +180,7 @@ impl Loads {
         accept: Accept,
         wait_max: Duration,
         (replaces, origin): (Replaces, Option<&Lineage>),
-        options: &WriteOptions,
+        options: &UploadOptions,
     ) -> Result<Answer, LoadError> {
         let _permit = self.shared.request_gate.enter(request.admission());
         if !self.shared.consensus.is_leading() {
@@ -168,32 +193,39 @@ impl Loads {
             return Ok(Answer { index: 0, outcomes: Vec::new() });
         };
         let work = staged.work(replaces);
-        // A load that replaces the whole database is one of the two ways out of a rollback.
-        let is_replacement = matches!(work, Work::Load { .. });
-        if !is_replacement {
+        if !matches!(work, Work::Load { .. }) {
+            // SQL text runs only on the leader, so the other nodes do not need its file.
             self.health.check_not_rolled_back().map_err(LoadError::Propose)?;
+            let _under_way = Arc::clone(&self.shared.writes);
+            let script =
+                WriteKind::Script(Arc::new(staged), options.script, options.sender.clone());
+            let answer =
+                self.writes.run(request, &script, wait_max, Allowance::Usual, &Patience::default());
+            return answer.map_err(LoadError::Propose);
         }
-        // SQL text runs only on the leader, so the other nodes do not need its file.
-        if is_replacement {
-            self.replicate_body(&staged).map_err(LoadError::Propose)?;
-        }
-        let mut origin = if is_replacement { origin.cloned() } else { None };
+        self.replicate_body(&staged).map_err(LoadError::Propose)?;
+        let mut origin = origin.cloned();
         if let Some(unknown) = origin.as_mut().filter(|lineage| lineage.is_empty()) {
             unknown.ancestors.extend(staged.as_ancestor().ok());
         }
         let origin = origin.unwrap_or_default().to_string();
         let _under_way = Arc::clone(&self.shared.writes);
         let propose = |staged: &Arc<StagedBody>| {
-            let options = (Allowance::Usual, Some(staged), options);
-            self.writes.propose(request, work.clone(), origin.as_bytes(), wait_max, options)
+            self.writes.propose(request, &work, wait_max, &|work, reply| {
+                let mut proposal = Proposal::new(work, origin.as_bytes(), reply, Allowance::Usual);
+                if let Some(sender) = &options.sender {
+                    Command::set_load_sender(&mut proposal.body, sender);
+                }
+                // The entry keeps the file alive even if the caller stops waiting.
+                Proposal { staged: Some(Arc::clone(staged)), ..proposal }
+            })
         };
         let answer = match options.undo_basis {
             Some(basis) => self.propose_undo(basis, staged, wait_max, &propose),
             None => propose(&Arc::new(staged)).map_err(LoadError::Propose),
         }?;
-        if is_replacement {
-            self.shared.rollbacks.edit().clear();
-        }
+        // A load that replaces the whole database is one of the two ways out of a rollback.
+        self.shared.rollbacks.edit().clear();
         Ok(answer)
     }
 
@@ -267,12 +299,11 @@ mod tests {
     use crate::engine::files::lineage::Lineage;
     use crate::node::directory::tests::settings;
     use crate::node::handle::Handle;
-    use crate::node::proposals::WriteOptions;
     use crate::node::request_context::RequestContext;
     use crate::node::requests::{Allowance, Format, ProposeError};
     use crate::node::settings::Settings;
     use crate::node::start::Node;
-    use crate::replication::command::{Batch, Statement};
+    use crate::node::write_request::{Patience, Statements, WriteKind};
 
     const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -289,16 +320,10 @@ mod tests {
     }
 
     fn write(node: &Handle, sql: &str) -> Result<(), ProposeError> {
-        let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
+        let (kind, patience) =
+            (WriteKind::internal(Statements::plain(&[sql])), Patience::default());
         node.writes()
-            .execute(
-                node.request(),
-                batch,
-                format!("[\"{sql}\"]").as_bytes(),
-                WAIT_MAX,
-                Allowance::Usual,
-                &WriteOptions::default(),
-            )
+            .execute(node.request(), &kind, WAIT_MAX, Allowance::Usual, &patience)
             .map(drop)
     }
 

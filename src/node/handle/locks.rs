@@ -14,15 +14,15 @@ use crate::engine::query::readers::Readers;
 use crate::engine::{locks, running};
 use crate::node::identity::monitor::IdentityMonitor;
 use crate::node::messages::NodeChannels;
-use crate::node::proposals::WriteOptions;
 use crate::node::request_context::RequestContext;
 use crate::node::requests::{Allowance, Answer, ProposeError};
 use crate::node::shared::SharedState;
-use crate::replication::command::{Batch, Statement, Value};
+use crate::node::write_request::{Patience, SqlOptions, Statements, WriteKind};
+use crate::replication::command::{Statement, Value};
 
 /// What the database contains under the name of the lock table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum StoredLocks {
+enum StoredLocks {
     Nothing,
     /// Quorlite's own lock table.
     Internal,
@@ -33,9 +33,8 @@ pub(super) enum StoredLocks {
     UserDefined,
 }
 
-/// Proposes a batch with its JSON form, and waits for the answer.
-type Propose<'a> =
-    &'a dyn Fn(Batch, &[u8], Allowance, &WriteOptions) -> Result<Answer, ProposeError>;
+/// Runs a write, and waits for the answer.
+type Run<'a> = &'a dyn Fn(&WriteKind, Allowance) -> Result<Answer, ProposeError>;
 
 /// Knows where the named locks are stored, and turns a request for one into the writes it needs.
 pub(crate) struct Locks {
@@ -63,7 +62,7 @@ impl Locks {
         }
     }
 
-    pub(super) fn stored(&self) -> Result<StoredLocks, ProposeError> {
+    fn stored(&self) -> Result<StoredLocks, ProposeError> {
         let result = self.database.query(&[Statement::plain(locks::is_ours_sql())]);
         let result = result
             .map_err(|error| ProposeError::NotReady(format!("nothing was written: {error}")))?;
@@ -87,35 +86,43 @@ impl Locks {
             && matches!(self.stored(), Ok(StoredLocks::Outdated | StoredLocks::UserDefined))
     }
 
-    /// Proposes a batch that writes only locks. If the locks have moved to the cluster state and
-    /// `stored` shows that the old lock table still exists, also proposes an empty write, which
-    /// drops that table.
-    pub(super) fn write(
+    /// Runs `kind` as a lock request if it writes only locks, and otherwise returns `None`. If the
+    /// locks have moved to the cluster state and the old lock table still exists, also runs an empty
+    /// write, which drops that table.
+    pub(super) fn write_if_locks(
         &self,
         request: &RequestContext,
-        batch: Batch,
-        payload: &[u8],
-        options: &WriteOptions,
-        stored: StoredLocks,
-        propose: Propose<'_>,
-    ) -> Result<Answer, ProposeError> {
+        kind: &WriteKind,
+        patience: &Patience,
+        run: Run<'_>,
+    ) -> Result<Option<Answer>, ProposeError> {
+        let WriteKind::Sql(statements, options @ SqlOptions { key: None, .. }) = kind else {
+            return Ok(None);
+        };
+        if !locks::is_lock_request(&statements.batch) {
+            return Ok(None);
+        }
+        let stored = self.stored()?;
+        if stored == StoredLocks::UserDefined {
+            return Ok(None);
+        }
         if !self.shared.consensus.is_leading() {
             return Err(ProposeError::NotLeader);
         }
-        self.cluster_state.begin(request, options)?;
+        self.cluster_state.begin(request, patience)?;
         let _under_way = Arc::clone(&self.shared.writes);
-        let lock_options = WriteOptions { is_lock_request: true, ..options.clone() };
         // Allow the use of the reserved disk space, because the job that frees a full disk may need
         // a lock.
-        let answer = propose(batch, payload, Allowance::Reserve, &lock_options)?;
+        let answer =
+            run(&WriteKind::Locks(statements.clone(), options.clone()), Allowance::Reserve)?;
         if stored == StoredLocks::Internal && locks::has_moved(&self.cluster_state.get()) {
             // The lock request has committed, so a kill or a failure of the next write must not
             // affect it.
             running::set_current(None);
             // Any write drops the outdated table, so a later one does if this one fails.
-            drop(propose(Batch::default(), b"[]", Allowance::Usual, options));
+            drop(run(&WriteKind::internal(Statements::plain(&[])), Allowance::Usual));
         }
-        Ok(answer)
+        Ok(Some(answer))
     }
 
     /// Returns the time since the last event in which a holder may have lost its lock: a restore or

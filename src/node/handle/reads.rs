@@ -24,12 +24,13 @@ use crate::engine::run::outcome::Receiver;
 use crate::engine::sql::scan;
 use crate::engine::write::redact;
 use crate::node::messages::NodeChannels;
-use crate::node::proposals::WriteOptions;
+use crate::node::proposals::Proposal;
 use crate::node::request_context::RequestContext;
 use crate::node::requests::{Allowance, Freshness, Level, ProposeError, Query, ReadError};
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MISS_HEARTBEAT};
 use crate::node::shared::{ChangeNotifier, SharedState};
-use crate::replication::command::{Batch, Statement, Work};
+use crate::node::write_request::{Patience, Statements, WriteKind};
+use crate::replication::command::{Statement, Work};
 use crate::replication::raft::Index;
 use crate::replication::transport::LocalNode;
 
@@ -128,9 +129,9 @@ impl Reads {
         self.await_earlier_writes(request, wait_max);
         let payload = describe(statements);
         // A read's entry is tiny, so low disk space must not fail it.
-        let options = (Allowance::Reserve, None, &WriteOptions::default());
-        let answer =
-            self.writes.propose(request, Work::Read, payload.as_bytes(), wait_max, options);
+        let answer = self.writes.propose(request, &Work::Read, wait_max, &|work, reply| {
+            Proposal::new(work, payload.as_bytes(), reply, Allowance::Reserve)
+        });
         answer.map(|answer| answer.index).map_err(|error| match error {
             ProposeError::NotLeader => ReadError::NotLeader,
             ProposeError::OutcomeUnknown(_) => ReadError::TimedOut,
@@ -146,15 +147,13 @@ impl Reads {
     fn await_earlier_writes(&self, request: &RequestContext, wait_max: Duration) {
         let shared = &self.shared;
         if shared.consensus.is_leading() && Arc::strong_count(&shared.writes) > 1 {
-            let options =
-                WriteOptions { barrier_since: Some(os::now()), ..WriteOptions::default() };
-            let options = (Allowance::Reserve, None, &options);
-            drop(self.writes.propose(
+            let barrier = WriteKind::Barrier(Statements::plain(&[]), os::now());
+            drop(self.writes.run(
                 request,
-                Work::Batch(Batch::default()),
-                b"[]",
+                &barrier,
                 wait_max,
-                options,
+                Allowance::Reserve,
+                &Patience::default(),
             ));
         }
     }

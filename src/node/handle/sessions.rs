@@ -18,7 +18,6 @@ use crate::engine::query::readers::Readers;
 use crate::engine::query::session_reader::RowStream;
 use crate::engine::session::{SessionStep, SessionStepResult};
 use crate::node::messages::{NodeChannels, WriterMessage};
-use crate::node::proposals::WriterRequest;
 use crate::node::request_context::RequestContext;
 use crate::node::requests::{Allowance, AnswerReceiver, Level, ProposeError, ReadError};
 use crate::node::sessions::request::SessionRequest;
@@ -29,6 +28,7 @@ use crate::node::sessions::table::{SessionKey, Sessions};
 use crate::node::sessions::write_lease::SessionLimits;
 use crate::node::shared::{LeaseHolder, SharedState};
 use crate::node::undo_trimming::UndoTrimming;
+use crate::node::write_request::{Patience, WriteKind};
 use crate::replication::command::Statement;
 
 /// The sessions, for `/status`.
@@ -146,14 +146,13 @@ impl SessionHost {
         session_request: &Arc<SessionRequest>,
         undo_use: UndoTrimming,
     ) -> Result<AnswerReceiver, ProposeError> {
-        // An open transaction was admitted at its start, and its COMMIT is checked again.
-        if !session_request.call.continues {
-            self.shared.admit_bytes(0, Allowance::Usual)?;
-        }
-        let (reply, answer) = oneshot::channel();
-        let request = WriterRequest::for_session(Arc::clone(session_request), reply, undo_use);
-        self.writer.send(WriterMessage::Run(request)).map_err(|_| ProposeError::Stopped)?;
-        Ok(answer)
+        let (call, patience) = (WriteKind::Call(Arc::clone(session_request)), Patience::default());
+        writes::send_to_writer(
+            &self.writer,
+            &self.shared,
+            call,
+            (Allowance::Usual, undo_use, patience),
+        )
     }
 }
 

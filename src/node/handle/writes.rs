@@ -1,8 +1,13 @@
 //! Submits a client's write, and waits for its outcome on the caller's thread.
 //!
-//! A write is first checked against the node's state (a pending restore, a fault, low disk space).
-//! SQL then goes to the writer thread, and anything else to the consensus thread. A write that was
-//! refused for a temporary reason is retried once.
+//! A write is first checked against the node's state (a pending restore, a fault, low disk space),
+//! and then goes to the writer thread as a `WriteRequest`. An entry that needs no SQL, such as a
+//! load, goes to the consensus thread instead. A write that was refused for a temporary reason is
+//! retried once.
+//!
+//! `Ok` means that the write is committed and applied on this node, even if its statements have
+//! failed. `OutcomeUnknown` means that it may still be applied. After any other error, nothing was
+//! written.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,18 +18,17 @@ use crossbeam_channel::Sender;
 use super::disk::Disk;
 use super::health::Health;
 use super::killing;
-use super::locks::{Locks, StoredLocks};
+use super::locks::Locks;
 use crate::common::memory;
 use crate::common::util::error_code::ErrorCode;
-use crate::engine::locks::is_lock_request;
-use crate::node::loads::StagedBody;
 use crate::node::messages::{ConsensusEvent, NodeChannels, WriterMessage};
-use crate::node::proposals::{Proposal, WriteOptions, WriterRequest};
+use crate::node::proposals::Proposal;
 use crate::node::request_context::RequestContext;
-use crate::node::requests::{Allowance, Answer, AnswerReceiver, ProposeError};
+use crate::node::requests::{Allowance, Answer, AnswerReceiver, AnswerSender, ProposeError};
 use crate::node::shared::SharedState;
 use crate::node::undo_trimming::UndoTrimming;
-use crate::replication::command::{Batch, Command, Work, parse_statements};
+use crate::node::write_request::{Patience, WriteKind, WriteRequest};
+use crate::replication::command::Work;
 
 /// How often a waiting caller checks whether its proposal has stalled or is killed.
 pub(super) const STALL_CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -82,141 +86,113 @@ impl Writes {
         }
     }
 
-    /// Replicates and applies `batch`. `payload` is the request as a JSON array of statements,
-    /// which the log keeps for inspection. Long statements do not time out. Returns
+    /// Runs, replicates and applies a write. Long statements do not time out. Returns
     /// `OutcomeUnknown` if a fault stalls the writer for longer than `wait_max`, and `NotReady` if
-    /// the write is dropped from the queue because of `options`, such as its deadline.
+    /// the write is dropped from the queue because `patience` has ended.
     pub(crate) fn execute(
         &self,
         request: &RequestContext,
-        batch: Batch,
-        payload: &[u8],
+        kind: &WriteKind,
         wait_max: Duration,
         allowance: Allowance,
-        options: &WriteOptions,
+        patience: &Patience,
     ) -> Result<Answer, ProposeError> {
         self.health.check_ready()?;
         if allowance == Allowance::Reserve {
             self.disk.open_reserve_if_short()?;
         }
-        if options.key.is_none()
-            && is_lock_request(&batch)
-            && let stored = self.locks.stored()?
-            && stored != StoredLocks::UserDefined
-        {
-            let propose = |batch, payload: &[u8], allowance, options: &WriteOptions| {
-                self.propose(
-                    request,
-                    Work::Batch(batch),
-                    payload,
-                    wait_max,
-                    (allowance, None, options),
-                )
-            };
-            return self.locks.write(request, batch, payload, options, stored, &propose);
+        let run =
+            |kind: &WriteKind, allowance| self.run(request, kind, wait_max, allowance, patience);
+        if let Some(answer) = self.locks.write_if_locks(request, kind, patience, &run)? {
+            return Ok(answer);
         }
         // The clone counts this write as in progress, so that a strong read waits for it.
         let _under_way = Arc::clone(&self.shared.writes);
-        self.propose(request, Work::Batch(batch), payload, wait_max, (allowance, None, options))
+        run(kind, allowance)
     }
 
-    /// Proposes `work` and waits for its outcome. The entry keeps `staged` alive even if the caller
-    /// stops waiting.
-    pub(super) fn propose(
+    /// Like `execute`, for a caller that has checked the node's readiness itself.
+    pub(super) fn run(
         &self,
         request: &RequestContext,
-        work: Work,
-        payload: &[u8],
+        kind: &WriteKind,
         wait_max: Duration,
-        (allowance, staged, options): (Allowance, Option<&Arc<StagedBody>>, &WriteOptions),
+        allowance: Allowance,
+        patience: &Patience,
     ) -> Result<Answer, ProposeError> {
-        // A staged file belongs to a load, which already holds a request permit.
-        let _permit = staged.is_none().then(|| self.shared.request_gate.enter(request.admission()));
-        // Loading a file is allowed on a damaged database, because it replaces the database without
-        // reading it.
-        let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
-        self.health.check_fault(replaces)?;
-        let await_remedy = |error: &ProposeError| match error {
-            ProposeError::Transferring => {
-                // The gate opens when the transfer has ended.
-                drop(self.shared.request_gate.enter(request.admission()));
-                true
+        self.submit(request, (matches!(kind, WriteKind::Script(..)), false), wait_max, &|| {
+            if !self.shared.consensus.is_leading() {
+                return Err(ProposeError::NotLeader);
             }
-            ProposeError::Refused(_)
-            | ProposeError::RefusedBecause(..)
-            | ProposeError::NotReady(_) => staged.is_none() && self.health.await_rebuild(wait_max),
-            _ => false,
-        };
-        with_retry(work, payload, &await_remedy, |work| {
-            let ((reply, answer), staged) = (oneshot::channel(), staged.map(Arc::clone));
-            let mut proposal =
-                Proposal { staged, ..Proposal::new(work, payload, reply, allowance) };
-            if let (Work::Load { .. }, Some(sender)) =
-                (&proposal.command.work, &options.upload_sender)
-            {
-                Command::set_load_sender(&mut proposal.body, sender);
-            }
-            self.submit(proposal, options.clone(), request.undo_use())?;
-            killing::record_answer(wait(&self.shared, request, &answer, wait_max))
+            let limits = (allowance, request.undo_use(), patience.clone());
+            send_to_writer(&self.writer, &self.shared, kind.clone(), limits)
         })
     }
 
-    /// Sends SQL to the writer thread if this node is the leader, and anything else to the
-    /// consensus thread.
-    pub(in crate::node) fn submit(
+    /// Proposes the entry that `build` makes of `work`, which needs no SQL, and waits for its
+    /// outcome.
+    pub(super) fn propose(
         &self,
-        proposal: Proposal,
-        options: WriteOptions,
-        undo_use: UndoTrimming,
-    ) -> Result<(), ProposeError> {
-        let is_sql = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
-        if is_sql && self.shared.consensus.is_leading() {
-            self.shared.admit(&proposal)?;
-            let request =
-                WriterRequest { options, undo_use, ..WriterRequest::new(proposal, &self.shared) };
-            return self
-                .writer
-                .send(WriterMessage::Run(request))
-                .map_err(|_| ProposeError::Stopped);
+        request: &RequestContext,
+        work: &Work,
+        wait_max: Duration,
+        build: &dyn Fn(Work, AnswerSender) -> Proposal,
+    ) -> Result<Answer, ProposeError> {
+        let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
+        self.submit(request, (matches!(work, Work::Load { .. }), replaces), wait_max, &|| {
+            killing::begin_commit()?;
+            let (reply, answer) = oneshot::channel();
+            let event = ConsensusEvent::Propose(build(work.clone(), reply));
+            self.events.send(event).map(|()| answer).map_err(|_| ProposeError::Stopped)
+        })
+    }
+
+    /// Calls `send` and waits for the outcome. Retries once if the write was refused for lack of
+    /// memory that other requests held, during a leadership transfer, or because of a lost page.
+    fn submit(
+        &self,
+        request: &RequestContext,
+        (is_upload, replaces): (bool, bool),
+        wait_max: Duration,
+        send: &dyn Fn() -> Result<AnswerReceiver, ProposeError>,
+    ) -> Result<Answer, ProposeError> {
+        let pass_gate = || self.shared.request_gate.enter(request.admission());
+        // An upload already holds a request permit.
+        let _permit = (!is_upload).then(pass_gate);
+        // A load that replaces the database is allowed despite damage, because it does not read it.
+        self.health.check_fault(replaces)?;
+        let attempt = || killing::record_answer(wait(&self.shared, request, &send()?, wait_max));
+        let first = attempt();
+        match &first {
+            _ if is_memory_busy(&first) => memory::lend_to_writer(attempt).unwrap_or(first),
+            Err(ProposeError::Transferring) => {
+                // The gate opens when the transfer has ended.
+                drop(pass_gate());
+                attempt()
+            }
+            Err(
+                ProposeError::Refused(_)
+                | ProposeError::RefusedBecause(..)
+                | ProposeError::NotReady(_),
+            ) if !is_upload && self.health.await_rebuild(wait_max) => attempt(),
+            _ => first,
         }
-        if options.key.is_some() || options.is_lock_request {
-            return Err(ProposeError::NotLeader);
-        }
-        killing::begin_commit()?;
-        self.events.send(ConsensusEvent::Propose(proposal)).map_err(|_| ProposeError::Stopped)
     }
 }
 
-/// Submits a write, and retries it once if it failed for a temporary reason.
-///
-/// If the writer thread ran out of memory that other requests held, the retry waits for that
-/// memory. For other refusals, `await_remedy` waits until the cause (a lost page or a leadership
-/// transfer) is gone, and returns whether to retry. A batch's statements are parsed again from
-/// `payload`, its JSON form.
-fn with_retry(
-    work: Work,
-    payload: &[u8],
-    await_remedy: &dyn Fn(&ProposeError) -> bool,
-    submit: impl Fn(Work) -> Result<Answer, ProposeError>,
-) -> Result<Answer, ProposeError> {
-    let mut retry = match &work {
-        Work::Batch(batch) => Work::Batch(Batch { statements: Vec::new(), ..*batch }),
-        other => other.clone(),
-    };
-    let first = submit(work);
-    let lacks_memory = is_memory_busy(&first);
-    if !(lacks_memory || first.as_ref().is_err_and(await_remedy)) {
-        return first;
+/// Puts a write into the writer thread's queue, unless the node cannot accept more writes.
+pub(in crate::node) fn send_to_writer(
+    writer: &Sender<WriterMessage>,
+    shared: &SharedState,
+    kind: WriteKind,
+    (allowance, undo_use, patience): (Allowance, UndoTrimming, Patience),
+) -> Result<AnswerReceiver, ProposeError> {
+    let (write, answer) = WriteRequest::admit(kind, allowance, shared)?;
+    let mut write = WriteRequest { undo_use, patience, ..write };
+    if !matches!(write.kind, WriteKind::State(_)) {
+        write.make_killable();
     }
-    if let Work::Batch(batch) = &mut retry {
-        let Ok((statements, _)) = parse_statements(payload) else { return first };
-        batch.statements = statements;
-    }
-    if lacks_memory {
-        memory::lend_to_writer(|| submit(retry)).unwrap_or(first)
-    } else {
-        submit(retry)
-    }
+    writer.send(WriterMessage::Run(write)).map(|()| answer).map_err(|_| ProposeError::Stopped)
 }
 
 /// Whether the write failed for lack of memory that other requests held.

@@ -17,7 +17,7 @@ use crate::replication::command::sender::{WriteSender, insert_record};
 use crate::replication::raft::EntryId;
 
 /// A session's request that the writer thread run the remaining steps of a batch.
-pub(in crate::node) struct SessionRequest {
+pub(crate) struct SessionRequest {
     pub(in crate::node) call: SessionCall,
     /// The value of `SessionCall::recorded_bytes`. It is computed in advance, because it walks all
     /// steps and would slow the writer.

@@ -2,85 +2,48 @@
 //!
 //! A snapshot is a read transaction that the writer thread opens between two entries, so that it
 //! corresponds to an exact log position. A snapshot does not wait for a flush or a checkpoint. It
-//! does not wait for a long statement either, because the statement periodically calls back to
-//! serve snapshot requests.
+//! does not wait for a long statement either, because the statement pauses to serve such requests.
 
-use std::sync::Mutex;
-use std::time::Duration;
-
-use super::Writer;
-use super::saving::LogSaver;
 use crate::common::os;
-use crate::engine::state_machine::SnapshotSource;
+use crate::engine::state_machine::{SnapshotSource, StateMachine};
 use crate::node::messages::{SnapshotAt, WriterMessage};
 use crate::replication::raft::Index;
 
-/// How often a running statement checks for snapshot requests. Ordinary writes finish sooner.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The requests for a snapshot at an entry that has not been applied yet.
+#[derive(Default)]
+pub(super) struct FutureSnapshots(Vec<SnapshotAt>);
 
-impl Writer {
-    pub(super) fn take_snapshot(&mut self, message: WriterMessage) {
-        serve_snapshot(&mut self.machine.snapshot_source(), message);
+impl FutureSnapshots {
+    pub(super) fn add(&mut self, request: SnapshotAt) {
+        self.0.push(request);
     }
 
-    /// Serves the snapshot requests whose index or deadline has been reached.
-    pub(super) fn take_due_snapshots(&mut self) {
-        if self.snapshots_at.is_empty() {
+    /// Serves the requests whose index or deadline has been reached.
+    pub(super) fn serve_due(&mut self, machine: &mut StateMachine) {
+        if self.0.is_empty() {
             return;
         }
-        let (applied, now) = (self.machine.applied().index, os::now());
+        let (applied, now) = (machine.applied().index, os::now());
         let is_due = |request: &mut SnapshotAt| request.index <= applied || request.until <= now;
-        for SnapshotAt { connection, reply, .. } in self.snapshots_at.extract_if(.., is_due) {
-            serve_snapshot(
-                &mut self.machine.snapshot_source(),
-                WriterMessage::Snapshot { connection, reply },
-            );
+        for SnapshotAt { connection, reply, .. } in self.0.extract_if(.., is_due) {
+            drop(reply.send(machine.snapshot_source().take_snapshot(connection)));
         }
     }
 
-    /// Returns how many entries may be applied before the next requested snapshot.
-    pub(super) fn entries_before_snapshot(&self) -> usize {
-        let applied = self.machine.applied().index;
+    /// Returns how many entries after `applied` may be applied before the next snapshot.
+    pub(super) fn entries_before_next(&self, applied: Index) -> usize {
         let left = |index: Index| usize::try_from(index.saturating_sub(applied)).unwrap_or(1);
-        self.snapshots_at
-            .iter()
-            .map(|request| left(request.index).max(1))
-            .min()
-            .unwrap_or(usize::MAX)
+        self.0.iter().map(|request| left(request.index).max(1)).min().unwrap_or(usize::MAX)
     }
 }
 
-/// Returns the callback that runs periodically during a statement. Once per `CHECK_EVERY`, it calls
-/// `check` and serves the queued snapshot requests.
-pub(super) fn statement_callback(
-    saver: &Mutex<LogSaver>,
-    mut source: SnapshotSource<'_>,
-    mut check: impl FnMut(),
-) -> impl FnMut() {
-    let mut checked_at = os::now();
-    move || {
-        if os::since(checked_at) < CHECK_EVERY {
-            return;
-        }
-        check();
-        let is_snapshot = |message: &WriterMessage| {
-            matches!(message, WriterMessage::Snapshot { .. } | WriterMessage::SnapshotSlice { .. })
-        };
-        let requests = {
-            let mut saver = os::lock(saver);
-            saver.take_messages();
-            let (requests, others) = saver.database_messages.drain(..).partition(is_snapshot);
-            saver.database_messages = others;
-            requests
-        };
-        for message in requests {
-            serve_snapshot(&mut source, message);
-        }
-        checked_at = os::now();
-    }
+/// Whether `message` asks for a snapshot of the present database.
+pub(super) fn is_request(message: &WriterMessage) -> bool {
+    matches!(message, WriterMessage::Snapshot { .. } | WriterMessage::SnapshotSlice { .. })
 }
 
-fn serve_snapshot(source: &mut SnapshotSource<'_>, message: WriterMessage) {
+/// Replies to a message for which `is_request` holds.
+pub(super) fn serve(source: &mut SnapshotSource<'_>, message: WriterMessage) {
     match message {
         WriterMessage::Snapshot { connection, reply } => {
             drop(reply.send(source.take_snapshot(connection)));

@@ -17,7 +17,7 @@ use crate::common::auth::ClusterUser;
 use crate::common::config::{Config, Tls};
 use crate::common::os;
 use crate::common::settings::{CDC_OFF, ClusterState, Setting};
-use crate::node::{Handle, Member, WriteOptions};
+use crate::node::{Handle, Member, Patience};
 use crate::recovery::backup::TargetSpec;
 
 #[derive(Serialize, Deserialize)]
@@ -127,7 +127,7 @@ impl KeySteps {
             if self
                 .node
                 .cluster_state()
-                .change(self.node.request(), "rekey", &WriteOptions::default(), set_passwords)
+                .change(self.node.request(), "rekey", &Patience::default(), set_passwords)
                 .is_err()
             {
                 return Ok(false);

@@ -12,7 +12,9 @@ use tempfile::TempDir;
 
 use crate::common::os::simulated::{self, Machine};
 use crate::engine::files::lineage::Lineage;
-use crate::node::{Accept, Allowance, Handle, Node, WriteOptions, test_settings};
+use crate::node::{
+    Accept, Allowance, Handle, Node, Patience, Statements, UploadOptions, WriteKind, test_settings,
+};
 use crate::recovery::archive::{self, ArchiveProgress, ArchiverHandle, NoPeers};
 use crate::recovery::backup::jobs::job::TargetLink;
 use crate::recovery::backup::jobs::performer::BackupPerformer;
@@ -23,7 +25,6 @@ use crate::recovery::core::state::archive::ArchiveState;
 use crate::recovery::core::uploads::UploadRequest;
 use crate::recovery::driver::{CoreRunner, Driver};
 use crate::recovery::source::Source;
-use crate::replication::command::{Batch, Statement};
 
 /// The timeout of all waits. Reaching it means that something has failed.
 const WAIT_MAX: Duration = Duration::from_mins(2);
@@ -161,15 +162,12 @@ impl Drop for Cluster {
 }
 
 fn execute(node: &Handle, sql: &str) {
-    let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
-    let (payload, options) = (Value::from([sql]).to_string(), WriteOptions::default());
-    node.writes()
-        .execute(node.request(), batch, payload.as_bytes(), WAIT_MAX, Allowance::Usual, &options)
-        .unwrap();
+    let (kind, patience) = (WriteKind::internal(Statements::plain(&[sql])), Patience::default());
+    node.writes().execute(node.request(), &kind, WAIT_MAX, Allowance::Usual, &patience).unwrap();
 }
 
 fn load(node: &Handle, file: &Path, origin: &Lineage) {
-    let (mut file, options) = (File::open(file).unwrap(), WriteOptions::default());
+    let (mut file, options) = (File::open(file).unwrap(), UploadOptions::default());
     node.loads()
         .load_from(node.request(), &mut file, Accept::File, WAIT_MAX, Some(origin), &options)
         .unwrap();

@@ -8,7 +8,7 @@
 use super::authority;
 use crate::common::auth::{UserError, Users};
 use crate::common::settings::{ClusterState, ClusterValue, Setting, overrides_foreign_keys};
-use crate::node::{Handle, StateError, WriteOptions};
+use crate::node::{Handle, Patience, StateError};
 use crate::recovery::restore::{SourceSettings, StoredSettings};
 
 impl SourceSettings {
@@ -47,7 +47,7 @@ impl StoredSettings {
     ) -> Result<Vec<String>, StateError<E>> {
         let edit = |state: &mut ClusterState| Ok(self.add_to(state, node, users)?);
         let lines =
-            node.cluster_state().change(node.request(), author, &WriteOptions::default(), edit)?;
+            node.cluster_state().change(node.request(), author, &Patience::default(), edit)?;
         if self.enables_foreign_keys(&node.cluster_state().get()) {
             node.foreign_keys().set(node.request(), Some(true)).map_err(StateError::Propose)?;
         }
