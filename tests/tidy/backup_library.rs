@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{INLINE_TESTS, code, each, names};
+use super::names;
+use super::structure::{Member, Source, members, sources};
 
 const METHODS_MAX: usize = 40;
 const FIELDS_MAX: usize = 20;
@@ -21,46 +22,23 @@ const LOCKING_FILES: [&str; 5] = [
 ];
 
 /// The files of the library, without their tests.
-fn library() -> Vec<(String, String)> {
-    let mut files = each("src/recovery", ".rs");
-    files.retain(|(path, _)| {
-        !path.starts_with("cluster/") && !path.starts_with("revert/") && !path.ends_with("tests.rs")
-    });
-    for (_, text) in &mut files {
-        *text = Vec::from_iter(text.lines().take_while(|line| *line != INLINE_TESTS).map(code))
-            .join("\n");
-    }
+fn library() -> Vec<Source> {
+    let mut files = sources("src/recovery");
+    files.retain(|(path, _)| !path.starts_with("cluster/") && !path.starts_with("revert/"));
     files
-}
-
-/// Removes the visibility from the start of an item.
-fn without_visibility(line: &str) -> &str {
-    let rest = line.strip_prefix("pub(").and_then(|rest| Some(rest.split_once(") ")?.1));
-    rest.or(line.strip_prefix("pub ")).unwrap_or(line)
 }
 
 /// Returns a message for each type with too many inherent methods or fields.
 fn large_types<'t>(texts: impl Iterator<Item = &'t str>) -> Vec<String> {
-    let first_name = |text: &'t str| text.split(['<', ' ']).next().unwrap_or_default();
-    let (mut counts, mut block) = (BTreeMap::<_, usize>::new(), None);
-    for line in texts.flat_map(str::lines).filter(|line| !line.is_empty()) {
-        let Some(member) = line.strip_prefix("    ").map(without_visibility) else {
-            let header = line.strip_prefix("impl").filter(|_| !line.contains(" for "));
-            let subject = header.and_then(|rest| rest.strip_suffix(" {")?.rsplit(' ').next());
-            let structure = without_visibility(line).strip_prefix("struct ");
-            block = subject.map(|name| (first_name(name), "methods", METHODS_MAX));
-            block = block.or(structure.map(|name| (first_name(name), "fields", FIELDS_MAX)));
-            continue;
-        };
-        let Some(key @ (_, kind, _)) = block else { continue };
-        let is_counted = match kind {
-            "methods" => member.starts_with("fn ") || member.starts_with("const fn "),
-            _ => member.starts_with(char::is_alphabetic) && member.contains(':'),
-        };
-        *counts.entry(key).or_default() += usize::from(is_counted);
+    let mut counts = BTreeMap::<_, usize>::new();
+    for member in texts.flat_map(members) {
+        *counts.entry(member).or_default() += 1;
     }
-    let large = counts.into_iter().filter(|((_, _, max), count)| count > max);
-    large.map(|((name, kind, _), count)| format!("{name} has {count} {kind}")).collect()
+    let describe = |((name, kind), count)| match kind {
+        Member::Field => (count > FIELDS_MAX).then(|| format!("{name} has {count} fields")),
+        Member::Method => (count > METHODS_MAX).then(|| format!("{name} has {count} methods")),
+    };
+    counts.into_iter().filter_map(describe).collect()
 }
 
 #[test]

@@ -236,6 +236,50 @@ pub(super) const NEVER: [(&str, &[&str]); 2] = [
     ),
 ];
 
+/// The files with thread-locals for SQLite, each with the callback that gets no argument from us.
+pub(super) const SQLITE_CALLBACKS: &[(&str, &str)] = &[
+    ("common/memory/job.rs", "the allocator"),
+    ("engine/cache/file.rs", "xOpen"),
+    ("engine/query/clock.rs", "xCurrentTimeInt64"),
+    ("engine/run/checksum_vfs.rs", "xRead"),
+    ("engine/run/fault.rs", "xRead and xWrite"),
+    ("engine/run/heap.rs", "the allocator"),
+    ("engine/run/mapped_files.rs", "mmap, from xShmMap"),
+    ("engine/run/meanwhile.rs", "the progress handler and xWrite"),
+    ("engine/run/sliced_checkpoint.rs", "xFileControl, xRead and xWrite"),
+    ("engine/running/current.rs", "the progress handler and the allocator"),
+    ("engine/write/draft/file.rs", "the methods of temporary files"),
+];
+
+/// The files with thread-locals that exist only in tests.
+pub(super) const TEST_HOOKS: &[&str] = &[
+    "common/disk/pacing.rs",
+    "common/util/injected_bug.rs",
+    "engine/run/vfs.rs",
+    "replication/raft/injected_bugs.rs",
+];
+
+/// The path prefixes in `src/` of the code that runs a statement.
+pub(super) const STATEMENT_CODE: &[&str] = &[
+    "engine/keys/",
+    "engine/run/",
+    "engine/sql/",
+    "engine/write/apply",
+    "engine/write/calls",
+    "engine/write/draft",
+    "engine/write/group_commit",
+    "engine/write/idempotency",
+    "engine/write/inserts",
+    "engine/write/many",
+    "engine/write/script",
+    "engine/write/statements",
+    "node/writer/drafting",
+];
+
+/// The modules of locks, reverts and backups, which that code must not import.
+pub(super) const FEATURES: [&str; 6] =
+    ["compare", "export", "history", "locks", "recovery", "undo_log"];
+
 /// The places that may use `std::fs`. They read no data of a node, only its configuration.
 pub(super) const UNWATCHED: &[&str] = &[
     "common/auth/",

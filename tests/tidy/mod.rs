@@ -9,6 +9,7 @@ mod layers;
 mod lists;
 mod manual;
 mod planted;
+mod structure;
 
 use std::fs;
 use std::path::{Path, PathBuf};
