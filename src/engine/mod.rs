@@ -84,7 +84,7 @@ pub(crate) mod fuzz;
 pub(crate) mod generated_scripts;
 pub(crate) mod history;
 pub(crate) mod keys;
-pub(crate) mod legacy;
+mod legacy;
 pub(crate) mod locks;
 pub mod query;
 pub(crate) mod replay;

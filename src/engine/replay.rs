@@ -5,6 +5,7 @@
 //! on a node, so the result is the same. For speed, consecutive entries that hold their pages
 //! inline share one transaction.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use crate::engine::export::snapshot::{self, Limits};
 use crate::engine::files::replace;
 use crate::engine::legacy::SqlReplayer;
 use crate::engine::run::fault::{Fault, FaultKind};
+use crate::engine::run::outcome::Outcome;
 use crate::engine::state_machine::{Options, PagesTask, StateMachine, Written};
 use crate::engine::write::apply::Task;
 use crate::engine::write::drafting::Drafter;
@@ -173,6 +175,25 @@ impl Replay {
         }
         Ok(())
     }
+}
+
+/// Applies a prefix of `entries`, the first of which holds SQL because an old release wrote it.
+/// `body` is that entry's detached body, if it has one. Returns the outcomes of each applied entry.
+pub(crate) fn apply_older(
+    machine: &mut StateMachine,
+    entries: &[(EntryId, Cow<'_, Command>)],
+    body: Option<&Path>,
+) -> Result<Vec<Vec<Outcome>>, Fault> {
+    let mut replayer = SqlReplayer::default();
+    if let ([(id, command), ..], Some(script)) = (entries, body) {
+        return Ok(vec![vec![replayer.run_script(machine, *id, command.stamp, script)?]]);
+    }
+    let tasks = entries.iter().map_while(|(id, command)| match &command.work {
+        Work::Batch(batch) => Some(Task { id: *id, stamp: command.stamp, batch }),
+        _ => None,
+    });
+    let applied = replayer.apply(machine, &tasks.collect::<Vec<_>>())?;
+    Ok(applied.into_iter().map(|applied| applied.outcomes).collect())
 }
 
 /// Decodes an entry that holds its changed pages inline. Returns `None` for any other entry.

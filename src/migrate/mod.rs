@@ -21,9 +21,9 @@
 //!
 //! | old data | module |
 //! |---|---|
-//! | log entries of 0.1.0, which hold SQL | `engine::legacy`, `node::writer::first_pages` |
+//! | log entries of 0.1.0, which hold SQL | `engine::legacy`, `node::writer::leader::first_pages` |
 //! | log entries up to 0.6.0, which have no record of outcomes | `engine::history::inference` |
-//! | page entries up to 0.6.0 that every node skips | `node::writer::differences` |
+//! | page entries up to 0.6.0 that every node skips | `node::writer::applying::differences` |
 //! | the tables of locks and keys of 0.4.0 | `engine::locks`, `engine::keys` |
 //! | accepted findings, whose ids hash the wording of 0.6.0 | `Finding::identified_by` |
 //!

@@ -1,7 +1,8 @@
 //! The running node: the threads that connect Raft, the log, SQLite and the HTTP API.
 //!
 //! `raft` is a pure state machine, and `storage` and `engine` are libraries. This module drives
-//! them. The server starts a `Node`, and the API reaches it through a `Handle`.
+//! them. The server starts a `Node`, and the API reaches it through a `Handle`. The manual's
+//! page on the architecture follows one write through the files.
 //!
 //! # Terms
 //!
@@ -20,7 +21,7 @@
 //!
 //! | thread | owns | receives | sends |
 //! |---|---|---|---|
-//! | `consensus` | the Raft core, the membership, unsaved proposals | proposals that do not go straight to the writer, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
+//! | `consensus` | the Raft core, the membership, unsaved proposals | proposals, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
 //! | `writer` | the log's end, SQLite's write connection, the checkpoint record | writes to run; commands to append, apply, install, take a snapshot, checkpoint | changed pages to the consensus state; sync progress; outcomes to callers |
 //! | links (in `transport`, two per peer) | the connections to one peer | outgoing messages | responses and delivery failures |
 //! | `answers` | | the results of large entries | each result to its caller |
@@ -40,7 +41,8 @@
 //! | file | purpose |
 //! |---|---|
 //! | `requests`, `status`, `settings` | plain types for callers; read these first |
-//! | `messages`, `proposals` | the messages between the threads; a write between its caller and the log |
+//! | `messages` | the messages between the threads |
+//! | `write_request`, `proposals` | a write before it runs; its entry on the way to the log |
 //! | `shared` | state published by the consensus and writer threads |
 //! | `handle/` | the interface for callers: writes, reads, backups, digests, status, liveness |
 //! | `consensus/` | the consensus thread and its private state |
@@ -56,6 +58,7 @@
 //! | `salvage` | applying entries to a database that has lost pages |
 //! | `unarchived` | the entries that the archive still needs |
 //! | `request_context` | whether a request may trim the undo log, and whether the undo log kept its write |
+//! | `space_manager`, `undo_trimming` | freeing disk space for other threads, and what they may trim for it |
 //! | `queue_losses` | remembering that queued writes may have been dropped |
 //! | `obstacles` | what keeps `history --forget` from erasing deleted data |
 //! | `page_source` | fetching an intact copy of a damaged page from the peers |
@@ -63,15 +66,6 @@
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
 //! | `snapshot_transfers` | database transfers and the log entries they need |
 //! | `clocks`, `maintenance` | detecting clock skew; scheduled VACUUM and PRAGMA optimize |
-//!
-//! # The path of a write
-//!
-//! On the leader, `Writes::execute` sends the parsed request to the writer. The writer runs all
-//! queued requests in the draft. It then locks the consensus state and proposes the changed pages
-//! as one entry, which goes both to the writer's own queue and to the links. The writer appends all
-//! queued entries and syncs. Each follower does the same before it acknowledges the append. The
-//! entry is committed once a majority that includes the leader holds it. Every node's writer then
-//! puts the pages into its cache, and the leader's writer responds to the callers.
 //!
 //! # Invariants
 //!

@@ -5,7 +5,7 @@
 //! or on the writer thread. The API drives sessions through `handle::sessions`.
 //!
 //! A transaction that has only read uses a snapshot. With its first write it moves into the draft
-//! (the leader's copy-on-write overlay in which it runs SQL, see `writer::transactions`), unless
+//! (the leader's copy-on-write overlay in which it runs SQL, see `writer::leader`), unless
 //! the database has changed since the snapshot. The transaction then holds the write lease, the
 //! exclusive right to write, and other writes wait in order of arrival. A transaction that the node
 //! has rolled back on its own initiative is *lost*.

@@ -17,13 +17,11 @@ use crate::common::settings::StateChange;
 use crate::common::stats::{self, Stat};
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::engine::files::alone;
-use crate::engine::legacy::SqlReplayer;
 use crate::engine::replay;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::engine::sizes::DatabaseSizes;
 use crate::engine::state_machine::{PagesTask, Written};
-use crate::engine::write::apply::Task;
 use crate::node::cluster::membership::Membership;
 use crate::node::directory::skipped;
 use crate::node::messages::NodeChannels;
@@ -33,7 +31,7 @@ use crate::node::shared::SharedState;
 use crate::node::writer::store::Store;
 use crate::node::writer::upkeep::Upkeep;
 use crate::replication::command::{Changes, Command, Pages, Stamp, Work};
-use crate::replication::raft::{EntryKind, Index, leadership_in};
+use crate::replication::raft::{EntryId, EntryKind, Index, leadership_in};
 use crate::replication::storage::Entry;
 
 /// Bytes of changes per SQLite transaction. Trades the cost of commits against latency.
@@ -101,45 +99,17 @@ impl EntryEffects {
         upkeep: &mut Upkeep,
         run: &VecDeque<NewEntry>,
     ) -> Result<AppliedRun, Fault> {
-        let group = self.leading_group(run);
+        let group = leading_pages(run);
+        if group.is_empty() {
+            return self.apply_other(store, upkeep, run);
+        }
         store.publish_events(group.iter().map(|(entry, command)| (*entry, &**command)))?;
-        match group.first().map(|(_, first)| &first.work) {
-            None => self.apply_single(store, upkeep, &run[0]),
-            Some(Work::Pages(_)) => self.write_pages(store, upkeep, &group),
-            Some(_) => replay_batches(store, &group),
-        }
-    }
-
-    /// Returns the leading entries that share a transaction. It is empty if `apply_single` must
-    /// apply the first one.
-    fn leading_group<'e>(&self, run: &'e VecDeque<NewEntry>) -> Vec<Decoded<'e>> {
-        let mut group: Vec<Decoded<'e>> = Vec::new();
-        let mut bytes = 0;
-        for new in run {
-            let Some(command) = command_of(new) else { break };
-            if self.is_skipped(&new.entry, &command) || bytes > PAGES_BYTES_PER_TRANSACTION {
-                break;
-            }
-            let is_same_kind = group.first().is_none_or(|(_, first)| {
-                std::mem::discriminant(&first.work) == std::mem::discriminant(&command.work)
-            });
-            let shares = can_share(&command.work);
-            let is_alone = group.is_empty() && matches!(command.work, Work::Pages(_));
-            if !is_same_kind || !(shares || is_alone) {
-                break;
-            }
-            bytes += if matches!(command.work, Work::Pages(_)) { new.entry.body.len() } else { 0 };
-            group.push((&new.entry, command));
-            if !shares {
-                break;
-            }
-        }
-        group
+        self.write_pages(store, upkeep, &group)
     }
 
     /// Whether the operator has listed the entry to be skipped.
-    fn is_skipped(&self, entry: &Entry, command: &Command) -> bool {
-        replay::should_skip(&self.skipped, entry.id.index, &command.work)
+    fn is_skipped(&self, id: EntryId, command: &Command) -> bool {
+        replay::should_skip(&self.skipped, id.index, &command.work)
     }
 
     /// Writes the pages that a leader's transactions changed.
@@ -223,19 +193,15 @@ impl EntryEffects {
         }
     }
 
-    /// Applies an entry that cannot share a transaction, or that changes nothing.
-    fn apply_single(
-        &mut self,
-        store: &mut Store,
-        upkeep: &mut Upkeep,
-        new: &NewEntry,
-    ) -> Result<AppliedRun, Fault> {
+    /// Applies the first entry of `run`, which has no pages.
+    fn apply_other(&mut self, store: &mut Store, upkeep: &mut Upkeep, run: &VecDeque<NewEntry>) -> Result<AppliedRun, Fault> {
+        let new = &run[0];
         let (entry, id) = (&new.entry, new.entry.id);
         let Some(command) = command_of(new) else {
             apply_raft_entry(store, entry);
             return Ok(AppliedRun::single(Vec::new(), None));
         };
-        if self.is_skipped(entry, &command) {
+        if self.is_skipped(id, &command) {
             log::warn!("entry {} is skipped because {} lists it", id.index, skipped::NAME);
             store.change(|machine, _| machine.skip(id, None));
             return Ok(AppliedRun::single(vec![failed(skipped::SKIPPED.to_owned())], None));
@@ -264,12 +230,6 @@ impl EntryEffects {
                 stats::add(Stat::NumRestores, u64::from(*only_if_empty && failures.is_empty()));
                 failures
             }
-            Work::Script { sha256 } => {
-                let body = store.saver_mut().bodies_mut().path(sha256)?;
-                store.discard_draft();
-                let mut replayer = SqlReplayer::default();
-                vec![store.change(|machine, _| replayer.run_script(machine, id, stamp, &body))?]
-            }
             Work::Begin { changed, pages } => {
                 let begun = store
                     .change(|machine, _| machine.begin_pages(id, stamp, (*changed, *pages)))?;
@@ -281,9 +241,24 @@ impl EntryEffects {
                 }
                 Vec::new()
             }
-            Work::Pages(_) | Work::Batch(_) => unreachable!("these share a transaction"),
+            Work::Pages(_) => unreachable!("`write_pages` applies these"),
+            Work::Batch(_) | Work::Script { .. } => return self.apply_older(store, run),
         };
         Ok(AppliedRun::single(outcomes, Some(stamp)))
+    }
+
+    /// Hands the leading entries of `run`, which an old release wrote, to the engine's replayer.
+    fn apply_older(&self, store: &mut Store, run: &VecDeque<NewEntry>) -> Result<AppliedRun, Fault> {
+        let decoded = run.iter().map_while(|new| Some((new.entry.id, command_of(new)?)));
+        let entries: Vec<_> = decoded.take_while(|(id, command)| !self.is_skipped(*id, command)).collect();
+        let sha256 = Command::body_named_by(&run[0].entry.body).ok().flatten();
+        let body = sha256.map(|sha256| store.saver_mut().bodies_mut().path(&sha256)).transpose()?;
+        let outcomes = store.change(|machine, drafter| {
+            drafter.discard();
+            replay::apply_older(machine, &entries, body.as_deref())
+        })?;
+        let stamp = entries[..outcomes.len()].last().map(|(_, command)| command.stamp);
+        Ok(AppliedRun { outcomes, stamp })
     }
 
     /// Applies the change of the cluster state in the last applied entry.
@@ -345,23 +320,23 @@ fn load(
     Ok(Vec::new())
 }
 
-/// Hands entries that hold SQL instead of pages to their replayer.
-fn replay_batches(store: &mut Store, group: &[Decoded<'_>]) -> Result<AppliedRun, Fault> {
-    let mut tasks = Vec::with_capacity(group.len());
-    for (entry, command) in group {
-        let Work::Batch(batch) = &command.work else { unreachable!("they are all alike") };
-        tasks.push(Task { id: entry.id, stamp: command.stamp, batch });
+/// Returns the leading entries with pages that can share a transaction. One whose pages are in a
+/// detached body is written alone.
+fn leading_pages(run: &VecDeque<NewEntry>) -> Vec<Decoded<'_>> {
+    let (mut group, mut bytes) = (Vec::new(), 0);
+    for new in run {
+        let Some(command) = command_of(new) else { break };
+        let Work::Pages(pages) = &command.work else { break };
+        let is_alone = matches!(pages.changes, Changes::InBody(_));
+        if group.is_empty() || !is_alone {
+            group.push((&new.entry, command));
+        }
+        bytes += new.entry.body.len();
+        if is_alone || bytes > PAGES_BYTES_PER_TRANSACTION {
+            break;
+        }
     }
-    store.discard_draft();
-    let applied = store.change(|machine, _| SqlReplayer::default().apply(machine, &tasks))?;
-    let stamp = tasks[..applied.len()].last().map(|task| task.stamp);
-    let outcomes = applied.into_iter().map(|result| result.outcomes).collect();
-    Ok(AppliedRun { outcomes, stamp })
-}
-
-/// Whether entries of this kind can share a transaction.
-fn can_share(work: &Work) -> bool {
-    matches!(work, Work::Batch(_) | Work::Pages(Pages { changes: Changes::Here(_), .. }))
+    group
 }
 
 /// Returns an entry's command, or `None` if the entry is not for the state machine.
