@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::names;
 use super::structure::{Member, Source, members, sources};
+use super::{INLINE_TESTS, each, names};
 
 const METHODS_MAX: usize = 40;
 const FIELDS_MAX: usize = 20;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lists::{FEATURES, SQLITE_CALLBACKS, STATEMENT_CODE, TEST_HOOKS};
-use super::{INLINE_TESTS, code, each, names};
+use super::{INLINE_TESTS, code, each, names, root};
 
 const METHODS_MAX: usize = 60;
 
@@ -145,6 +145,18 @@ fn the_code_that_runs_a_statement_imports_no_feature() {
         assert!(sources.iter().any(|(path, _)| path.starts_with(place)), "{place} is gone");
     }
     assert_eq!(feature_imports(&sources), [""; 0]);
+}
+
+#[test]
+fn the_manual_follows_a_write_through_few_files() {
+    let page = include_str!("../../src/manual/architecture.md");
+    let (_, section) = page.split_once("## The path of a write").unwrap();
+    let section = section.split("\n## ").next().unwrap();
+    let files: Vec<_> = section.split('`').filter(|name| name.ends_with(".rs")).collect();
+    assert!((1..=10).contains(&files.len()), "{files:?}");
+    for file in files {
+        assert!(root().join("src").join(file).is_file(), "{file} is gone");
+    }
 }
 
 #[test]
