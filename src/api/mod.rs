@@ -227,7 +227,7 @@ pub fn start(
     let Settings { http_address, backups, secret, .. } = &settings;
     let peers = Peers::new(node.clone(), remote.clone(), http_address.clone(), settings.scheme());
     let peers = Arc::new(peers);
-    let tickets = Arc::new(MemberTickets::new(node.clone(), peers.clone()));
+    let tickets = Arc::new(MemberTickets::new(Arc::clone(node.raft()), peers.clone()));
     let (users, has_secret) = (Arc::clone(&all_users), secret.is_some());
     let queries =
         SettingsQueries::new(node.clone(), peers.clone(), tickets.clone(), users, has_secret);

@@ -77,7 +77,7 @@ impl RouteCall<'_, '_> {
         kind: ForwardKind,
     ) -> Result<(), Reply> {
         self.route(body, kind)?;
-        once::check_term(self.request, self.node)
+        once::check_term(self.request, self.node.raft())
     }
 
     /// Returns `Ok` if the request stays on this node.

@@ -138,6 +138,7 @@ pub use handle::disk::Disk;
 pub use handle::entries::AppliedEntries;
 pub use handle::health::Health;
 pub(crate) use handle::history::RestoreLog;
+pub(crate) use handle::killing::WorkControl;
 pub use handle::leadership::Leadership;
 pub use handle::liveness::{Dead, Pulse};
 pub use handle::loads::Restored;

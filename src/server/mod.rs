@@ -164,10 +164,9 @@ pub(crate) fn serve(
     let settings = settings::node(config, &components, restore.is_some());
     let mut node = start_node(config, &settings, &components).map_err(to_error)?;
     if may_restart {
-        let backups = components.backups.handle.clone();
-        let hooks =
-            restart::process_hooks(node.handle().entries(), backups, restart.clone(), recovery);
-        node.handle().monitor().set_process_hooks(hooks);
+        let (handle, backups) = (node.handle(), components.backups.handle.clone());
+        let hooks = restart::process_hooks(handle.entries(), backups, restart.clone(), recovery);
+        handle.monitor().set_process_hooks(hooks);
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
     let (api, queue) = started.map_err(to_error)?;
@@ -248,7 +247,7 @@ impl StartedServer {
         });
         self.gate.await_forwarded(FORWARDED_GRACE);
         let flush = || self.queue.end(*end == AfterStop::Restart);
-        let queued = api::kill_blockers_during(self.node.handle(), flush);
+        let queued = api::kill_blockers_during(Arc::clone(self.node.handle().work()), flush);
         drain_archives(self.backups.as_mut(), signals, end);
         drop((self.backups, self.services));
         self.node.stop();

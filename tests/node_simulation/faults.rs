@@ -89,34 +89,23 @@ impl World {
         let trailing = self.random.below(5);
         let removed = self.random.below(self.nodes.len() as u64).to_string();
         let Some(running) = &self.nodes[at].running else { return };
-        let handle = &running.parts.handle;
+        let channels = running.parts.handle.channels();
+        let (events, writer) = (&channels.events, &channels.writer_queue);
         let mut done = Vec::new();
         if happens[0] {
             let (reply, _) = oneshot::channel();
-            handle
-                .channels()
-                .writer_queue
-                .send(WriterMessage::Checkpoint { trailing, reply })
-                .expect("it runs");
+            writer.send(WriterMessage::Checkpoint { trailing, reply }).expect("it runs");
             done.push("checkpoints");
         }
-        if happens[1] && handle.channels().shared.consensus.is_leading() {
+        if happens[1] && channels.shared.consensus.is_leading() {
             let (reply, _) = oneshot::channel();
-            handle
-                .channels()
-                .events
-                .send(ConsensusEvent::StepDown { to: None, reply })
-                .expect("it runs");
+            events.send(ConsensusEvent::StepDown { to: None, reply }).expect("it runs");
             done.push("transfers");
         }
-        if happens[2] && handle.channels().shared.consensus.is_leading() {
+        if happens[2] && channels.shared.consensus.is_leading() {
             let (reply, _) = oneshot::channel();
             let request = ChangeRequest::Remove { id: removed, is_forced: false };
-            handle
-                .channels()
-                .events
-                .send(ConsensusEvent::Change { request, reply })
-                .expect("it runs");
+            events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
             done.push("removals");
         }
         done.into_iter().for_each(|event| self.count(event));

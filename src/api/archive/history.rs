@@ -95,7 +95,7 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
                 locked = Some(LockedEntries { entry: last, why: ARCHIVE_ENCRYPTED.to_owned() });
             }
             Err(error) if call.node.time_travel().oldest_undo_point().is_some() => {
-                gaps.push(error.to_string())
+                gaps.push(error.to_string());
             }
             read => read?,
         }

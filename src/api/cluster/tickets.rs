@@ -17,21 +17,21 @@ use crate::api::forward::NodeCallError;
 use crate::common::os;
 use crate::common::settings::calls::{SettingsQuery, TicketAnswer};
 use crate::common::util::hex;
-use crate::node::{Handle, Member};
+use crate::node::{Member, RaftStatus};
 
 /// How long `confirm_sender` waits for the sender.
 const CONFIRM_MAX: Duration = Duration::from_secs(5);
 
 /// Holds the tickets of this node's requests in flight, and has other members confirm theirs.
 pub(in crate::api) struct MemberTickets {
-    node: Handle,
+    raft: Arc<RaftStatus>,
     peers: Arc<Peers>,
     held: Mutex<BTreeSet<String>>,
 }
 
 impl MemberTickets {
-    pub(in crate::api) fn new(node: Handle, peers: Arc<Peers>) -> Self {
-        Self { node, peers, held: Mutex::default() }
+    pub(in crate::api) fn new(raft: Arc<RaftStatus>, peers: Arc<Peers>) -> Self {
+        Self { raft, peers, held: Mutex::default() }
     }
 
     /// Holds `ticket` while `send` runs.
@@ -52,7 +52,7 @@ impl MemberTickets {
         id: &[u8],
         ticket: &str,
     ) -> Result<bool, NodeCallError> {
-        let mut members = self.node.raft().cluster().members.into_values();
+        let mut members = self.raft.cluster().members.into_values();
         let Some(member) = members.find(|member| member.id.as_bytes() == id) else {
             return Ok(false);
         };
@@ -66,7 +66,7 @@ impl MemberTickets {
         mut request: Value,
         send: impl FnOnce(&Value) -> T,
     ) -> T {
-        request["sender"] = json!(self.node.raft().cluster().id);
+        request["sender"] = json!(self.raft.cluster().id);
         request["name"] = json!(os::random_name());
         self.hold(&ticket_for(&request), || send(&request))
     }
@@ -74,7 +74,7 @@ impl MemberTickets {
     /// Calls back the member that `request` claims to come from. Returns `Some` if that member
     /// confirms it.
     pub(in crate::api) fn confirm_sender(&self, request: &Value) -> Option<()> {
-        let sender = self.node.raft().cluster().members.remove(request["sender"].as_str()?)?;
+        let sender = self.raft.cluster().members.remove(request["sender"].as_str()?)?;
         self.ask(&sender, ticket_for(request), CONFIRM_MAX).ok()?.then_some(())
     }
 

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 use crate::api::encode::reply;
 use crate::common::http::{Reply, Request};
 use crate::common::os;
-use crate::node::Handle;
+use crate::node::RaftStatus;
 
 /// The number of values remembered. Far fewer requests arrive between a request and its repeat.
 const REMEMBERED_MAX: usize = 1024;
@@ -44,9 +44,8 @@ impl RepeatGuard {
 }
 
 /// Fails if the request was meant for the leader of an earlier or later term than this node's.
-pub(in crate::api) fn check_term(request: &Request<'_>, node: &Handle) -> Result<(), Reply> {
-    if request.header("X-QUORLITE-TERM").is_some_and(|term| term.parse() != Ok(node.raft().term()))
-    {
+pub(in crate::api) fn check_term(request: &Request<'_>, raft: &RaftStatus) -> Result<(), Reply> {
+    if request.header("X-QUORLITE-TERM").is_some_and(|term| term.parse() != Ok(raft.term())) {
         return Err(reply::text(409, OTHER_LEADER).of_unknown_outcome());
     }
     Ok(())

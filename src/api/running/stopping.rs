@@ -4,13 +4,14 @@
 //! The node must do this itself, because its listener is already closed and an operator can no
 //! longer send `/kill`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::RecvTimeoutError;
 
 use crate::common::os;
 use crate::engine::running::QUEUED;
-use crate::node::Handle;
+use crate::node::WorkControl;
 
 /// Work that blocks writes for this long is killed. No ordinary write takes as long, even on a slow
 /// SD card.
@@ -19,15 +20,15 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Runs `flush`, and meanwhile kills any work that keeps the queued writes waiting. The queued
 /// writes have been acknowledged, whereas the shutdown would end the other work anyway.
-pub(crate) fn kill_blockers_during<T>(node: Handle, flush: impl FnOnce() -> T) -> T {
+pub(crate) fn kill_blockers_during<T>(work: Arc<WorkControl>, flush: impl FnOnce() -> T) -> T {
     let (_flushing, ended) = crossbeam_channel::bounded::<()>(0);
     let watch = move || {
         while ended.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
-            let Some(blocker) = node.work().running().blocker() else { continue };
+            let Some(blocker) = work.running().blocker() else { continue };
             let is_queued = blocker.work.facts().detail == QUEUED;
             if !is_queued && blocker.time >= BLOCKING_MAX && blocker.work.is_open() {
                 log::warn!("{}, and is rolled back for the stop", blocker.text());
-                node.work().kill(&blocker.work);
+                work.kill(&blocker.work);
             }
         }
     };

@@ -82,6 +82,9 @@ pub(crate) struct EarlierState {
     pub(crate) tag: String,
 }
 
+/// The channel on which the writer thread returns what it has pinned.
+type SnapshotReply<T> = oneshot::Sender<Result<T, Fault>>;
+
 /// The state that a backup copies.
 struct BackupSource {
     snapshot: snapshot::Snapshot,
@@ -325,7 +328,7 @@ impl Backups {
     /// Like [`Self::pin`], with the caller's `message` to the writer thread.
     pub(in crate::node) fn pin_by<T>(
         &self,
-        message: impl FnOnce(SnapshotConnection, oneshot::Sender<Result<T, Fault>>) -> WriterMessage,
+        message: impl FnOnce(SnapshotConnection, SnapshotReply<T>) -> WriterMessage,
     ) -> Result<T, SnapshotError> {
         take_snapshot_by(&self.readers, &self.writer, message)
     }
@@ -370,7 +373,7 @@ pub(crate) fn is_strong_tag(tag: &str) -> bool {
 pub(in crate::node) fn take_snapshot_by<T>(
     readers: &Readers,
     writer: &Sender<WriterMessage>,
-    message: impl FnOnce(SnapshotConnection, oneshot::Sender<Result<T, Fault>>) -> WriterMessage,
+    message: impl FnOnce(SnapshotConnection, SnapshotReply<T>) -> WriterMessage,
 ) -> Result<T, SnapshotError> {
     let connection = snapshot::connect(&readers.path()).map_err(|fault| match fault.kind {
         FaultKind::Damaged => SnapshotError::Damaged(fault),

@@ -29,10 +29,10 @@ const NOT_APPLIED: &str = "this node has its data only in its log, and cannot ap
                            leader: start the other nodes, or see `quorlite help disaster`";
 
 /// Advice for the operator of a single node.
-pub(super) const REMEDY_ALONE: &str = "no other node has its data: `quorlite repair --from BACKUP` restores the \
-     damaged pages and keeps all writes; if they hold no rows, the node heals itself; if it \
-     cannot, and no backup has them, stop the node and save the other rows with quorlited rescue; \
-     then start it, and restore a backup or that file with quorlite restore";
+pub(super) const REMEDY_ALONE: &str = "no other node has its data: `quorlite repair --from BACKUP` \
+     restores the damaged pages and keeps all writes; if they hold no rows, the node heals itself; \
+     if it cannot, and no backup has them, stop the node and save the other rows with quorlited \
+     rescue; then start it, and restore a backup or that file with quorlite restore";
 
 /// Advice for a single node when no page checksum identifies the damaged page.
 const REMEDY_UNVERIFIED: &str = "no other node has its data: stop the node and save its rows with \

@@ -21,7 +21,7 @@ mod erasing;
 mod foreign_keys;
 pub(super) mod health;
 pub(super) mod history;
-mod killing;
+pub(super) mod killing;
 pub(super) mod leadership;
 pub(super) mod liveness;
 pub(super) mod loads;
@@ -89,7 +89,7 @@ pub struct Handle {
     request: Arc<RequestContext>,
 }
 
-/// The narrow handles, in one allocation so that a `Handle` is cheap to clone.
+/// The narrow handles, behind one pointer so that a `Handle` is cheap to clone.
 struct Parts {
     channels: NodeChannels,
     readers: Arc<Readers>,
