@@ -276,6 +276,12 @@ impl Readers {
         self.shared.returned.notify_all();
     }
 
+    /// Makes reads use new connections, because SQLite does not always notice another connection's
+    /// change of the schema.
+    pub(crate) fn renew(&self) {
+        self.switch(&self.path());
+    }
+
     /// The database file that is read.
     pub fn path(&self) -> PathBuf {
         lock(&self.shared.pool).path.clone()

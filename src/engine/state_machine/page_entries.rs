@@ -166,7 +166,7 @@ impl StateMachine {
                 }
             }?;
             if held.has_new_schema {
-                self.renew_readers();
+                self.readers.renew();
             }
             Some(())
         };
@@ -181,15 +181,9 @@ impl StateMachine {
         let check_size = self.sizes.growth_check();
         let written = self.stored.write_to_wal(steps, &self.state, &check_size, &mut self.undo)?;
         if written.has_new_schema {
-            self.renew_readers();
+            self.readers.renew();
         }
         Ok(written.count)
-    }
-
-    /// Makes reads use new connections, because SQLite does not always notice another connection's
-    /// change of the schema.
-    fn renew_readers(&self) {
-        self.readers.switch(&self.stored.marked().database());
     }
 
     /// Advances the applied state past an entry, and discards the draft unless the draft produced

@@ -94,6 +94,16 @@ impl World {
         self.machine.stored_mut().flush(&applied)
     }
 
+    /// Drops everything in memory, reopens the database, and asserts that its files are intact.
+    fn crash(self, dir: &Path, memory_bytes: usize, seed: u64) -> Self {
+        let Self { machine, drafter, plain, log } = self;
+        drop((drafter, machine));
+        let machine = open(dir, memory_bytes);
+        let world = Self { machine, drafter: Drafter::default(), plain, log };
+        assert_eq!(content(&connect_to_files(&world.machine)), world.expected(), "seed {seed}");
+        world
+    }
+
     fn expected(&self) -> Content {
         self.log[&self.machine.applied().index].2
     }
@@ -206,19 +216,8 @@ fn run_scenario(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
             98 => {
                 see("crash amid a checkpoint", world.machine.stored().is_writing_back());
                 old_reads.clear();
-                let World { machine, drafter, plain, log } = world;
-                drop((reader, drafter, machine));
-                world = World {
-                    machine: open(dir.path(), memory_bytes),
-                    drafter: Drafter::default(),
-                    plain,
-                    log,
-                };
-                assert_eq!(
-                    content(&connect_to_files(&world.machine)),
-                    world.expected(),
-                    "seed {seed}"
-                );
+                drop(reader);
+                world = world.crash(dir.path(), memory_bytes, seed);
                 world.apply_log();
                 reader = world.machine.readers().connect();
             }
@@ -448,19 +447,7 @@ fn run_snapshot_scenario(seed: u64) {
             54..58 => world.machine.stored_mut().cut_write_back().unwrap(),
             58 | 59 => {
                 pins.drain(..).for_each(|pinned| pinned.assert_unchanged());
-                let World { machine, drafter, plain, log } = world;
-                drop((drafter, machine));
-                world = World {
-                    machine: open(dir.path(), 64 << 20),
-                    drafter: Drafter::default(),
-                    plain,
-                    log,
-                };
-                assert_eq!(
-                    content(&connect_to_files(&world.machine)),
-                    world.expected(),
-                    "seed {seed}"
-                );
+                world = world.crash(dir.path(), 64 << 20, seed);
                 world.apply_log();
             }
             _ if world.machine.stored().is_writing_back() => (0..4).for_each(|_| world.slice()),
