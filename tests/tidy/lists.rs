@@ -60,7 +60,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("core", &["backends", "duration", "engine", "fields", "os", "raft", "restore"]),
     ("driver", &["core", "os", "restore"]),
-    ("source", &["backends", "engine", "restore", "storage", "disk"]),
+    ("source", &["backends", "engine", "restore", "storage", "disk", "os"]),
     (
         "cluster",
         &[
@@ -95,7 +95,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "api",
         &[
             "auth", "backup", "cdc", "cluster", "command", "engine", "duration", "encrypt", "http",
-            "memory", "restore", "revert", "node", "stats", "os", "outbound", "text", "tls",
+            "memory", "restore", "revert", "node", "stats", "os", "outbound", "storage", "text",
+            "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -251,13 +252,9 @@ pub(super) const SQLITE_CALLBACKS: &[(&str, &str)] = &[
     ("engine/write/draft/file.rs", "the methods of temporary files"),
 ];
 
-/// The files with thread-locals that exist only in tests.
-pub(super) const TEST_HOOKS: &[&str] = &[
-    "common/disk/pacing.rs",
-    "common/util/injected_bug.rs",
-    "engine/run/vfs.rs",
-    "replication/raft/injected_bugs.rs",
-];
+/// The files with thread-locals that exist only in tests, apart from modules called `tests`.
+pub(super) const TEST_HOOKS: &[&str] =
+    &["common/disk/pacing.rs", "common/util/injected_bug.rs", "replication/raft/injected_bugs.rs"];
 
 /// The path prefixes in `src/` of the code that runs a statement.
 pub(super) const STATEMENT_CODE: &[&str] = &[
@@ -266,13 +263,14 @@ pub(super) const STATEMENT_CODE: &[&str] = &[
     "engine/sql/",
     "engine/write/apply",
     "engine/write/calls",
+    "engine/write/cleanup",
     "engine/write/draft",
     "engine/write/group_commit",
     "engine/write/idempotency",
     "engine/write/inserts",
     "engine/write/many",
+    "engine/write/runner",
     "engine/write/script",
-    "engine/write/statements",
     "node/writer/drafting",
 ];
 

@@ -87,8 +87,8 @@ impl Locks {
     }
 
     /// Runs `kind` as a lock request if it writes only locks, and otherwise returns `None`. If the
-    /// locks have moved to the cluster state and the old lock table still exists, also runs an empty
-    /// write, which drops that table.
+    /// locks have moved to the cluster state and the old lock table still exists, also runs an
+    /// empty write, which drops that table.
     pub(super) fn write_if_locks(
         &self,
         request: &RequestContext,

@@ -194,7 +194,12 @@ impl EntryEffects {
     }
 
     /// Applies the first entry of `run`, which has no pages.
-    fn apply_other(&mut self, store: &mut Store, upkeep: &mut Upkeep, run: &VecDeque<NewEntry>) -> Result<AppliedRun, Fault> {
+    fn apply_other(
+        &mut self,
+        store: &mut Store,
+        upkeep: &mut Upkeep,
+        run: &VecDeque<NewEntry>,
+    ) -> Result<AppliedRun, Fault> {
         let new = &run[0];
         let (entry, id) = (&new.entry, new.entry.id);
         let Some(command) = command_of(new) else {
@@ -248,9 +253,14 @@ impl EntryEffects {
     }
 
     /// Hands the leading entries of `run`, which an old release wrote, to the engine's replayer.
-    fn apply_older(&self, store: &mut Store, run: &VecDeque<NewEntry>) -> Result<AppliedRun, Fault> {
+    fn apply_older(
+        &self,
+        store: &mut Store,
+        run: &VecDeque<NewEntry>,
+    ) -> Result<AppliedRun, Fault> {
         let decoded = run.iter().map_while(|new| Some((new.entry.id, command_of(new)?)));
-        let entries: Vec<_> = decoded.take_while(|(id, command)| !self.is_skipped(*id, command)).collect();
+        let entries: Vec<_> =
+            decoded.take_while(|(id, command)| !self.is_skipped(*id, command)).collect();
         let sha256 = Command::body_named_by(&run[0].entry.body).ok().flatten();
         let body = sha256.map(|sha256| store.saver_mut().bodies_mut().path(&sha256)).transpose()?;
         let outcomes = store.change(|machine, drafter| {

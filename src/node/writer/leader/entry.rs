@@ -63,8 +63,10 @@ pub(super) fn encode_entry(
     };
     let mut body = entry.encode();
     Command::set_has_records(&mut body);
-    let is_plain_script = |request: &WriteRequest| matches!(&request.kind, WriteKind::Script(_, options, _) if options.is_plain_write);
-    if requests.iter().any(is_plain_script) {
+    // A script has an entry of its own.
+    if let [WriteRequest { kind: WriteKind::Script(_, options, _), .. }] = &requests[..]
+        && options.is_plain_write
+    {
         Command::set_plain_write(&mut body);
     }
     let ran = requests.into_iter().zip(applied);

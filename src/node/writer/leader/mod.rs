@@ -88,7 +88,7 @@ impl Leader {
         self.hold = WriteHold::from(request);
     }
 
-    /// Returns how soon `run` must be called again, if it waits for something that sends no message.
+    /// Returns how soon `run` must be called again, if it waits for something without a message.
     pub(super) fn poll_within(&self, store: &Store) -> Option<Duration> {
         if self.proposer.is_uploading() {
             return Some(detaching::POLL_EVERY);

@@ -10,15 +10,18 @@ use crate::engine::state_machine::StateMachine;
 use crate::engine::write::drafting::Drafter;
 use crate::replication::raft::{EntryId, Index};
 
+/// The result of a load. The inner error means that the file is unusable.
+type Replaced<E> = Result<Result<(), E>, Fault>;
+
 impl Store {
-    /// Lets `replace` turn the detached body of entry `index` into the database. The inner error
-    /// means that the file is unusable. After a success, the caller must call `after_load`.
+    /// Lets `replace` turn the detached body of entry `index` into the database. After a success,
+    /// the caller must call `after_load`.
     pub(in crate::node::writer) fn load<E>(
         &mut self,
         index: Index,
         sha256: &str,
-        replace: impl FnOnce(&mut StateMachine, &mut Drafter, &Path) -> Result<Result<(), E>, Fault>,
-    ) -> Result<Result<(), E>, Fault> {
+        replace: impl FnOnce(&mut StateMachine, &mut Drafter, &Path) -> Replaced<E>,
+    ) -> Replaced<E> {
         self.events.save()?;
         let file = self.saver.bodies_mut().consume(sha256, index)?;
         let replaced = self.change(|machine, drafter| replace(machine, drafter, file.path()));
