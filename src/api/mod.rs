@@ -229,11 +229,10 @@ pub fn start(
     let peers = Arc::new(peers);
     let tickets = Arc::new(MemberTickets::new(Arc::clone(node.raft()), peers.clone()));
     let (users, has_secret) = (Arc::clone(&all_users), secret.is_some());
-    let queries =
-        SettingsQueries::new(node.clone(), peers.clone(), tickets.clone(), users, has_secret);
+    let queries = SettingsQueries::new(&node, peers.clone(), tickets.clone(), users, has_secret);
     let queries = Arc::new(queries);
     let differences =
-        SettingsComparison::new(node.clone(), peers.clone(), queries.clone(), backups.clone());
+        SettingsComparison::new(&node, peers.clone(), queries.clone(), backups.clone());
     let api = Api {
         all_users,
         requests,
@@ -242,11 +241,11 @@ pub fn start(
         repeat_guard: once::RepeatGuard::default(),
         queue,
         session_tokens: hrana::SessionTokens::new(),
-        forwarded_sessions: hrana::ForwardedSessions::new(node.clone(), peers.clone()),
+        forwarded_sessions: hrana::ForwardedSessions::new(&node, peers.clone()),
         settings_queries: queries,
-        rollout: TargetRollout::new(node.clone(), peers.clone(), tickets.clone(), backups.clone()),
+        rollout: TargetRollout::new(&node, peers.clone(), tickets.clone(), backups.clone()),
         founder: settings::founder::FounderCopies::new(
-            node.clone(),
+            &node,
             peers.clone(),
             tickets.clone(),
             backups.clone(),

@@ -18,7 +18,7 @@ use crate::api::cluster::peers::Peers;
 use crate::api::remote::ForwardKind;
 use crate::common::http::{Reply, Request};
 use crate::common::os;
-use crate::node::Handle;
+use crate::node::{Handle, RaftStatus, SessionHost};
 
 const FORWARDER_HEADER: &str = "X-QUORLITE-FORWARDER";
 
@@ -36,7 +36,8 @@ const ASK_MAX: Duration = Duration::from_secs(5);
 
 /// Tracks whether this node may have forwarded a transaction that is still open.
 pub(crate) struct ForwardedSessions {
-    node: Handle,
+    raft: Arc<RaftStatus>,
+    sessions: Arc<SessionHost>,
     peers: Arc<Peers>,
     forwarder_id: u64,
     /// Whether a forwarded request has finished since the leader was last told to roll back.
@@ -57,15 +58,21 @@ pub(super) fn read_forwarder_id(request: &Request<'_>) -> Option<u64> {
 }
 
 impl ForwardedSessions {
-    pub(in crate::api) fn new(node: Handle, peers: Arc<Peers>) -> Self {
-        Self { node, peers, forwarder_id: os::random_u64(), may_be_open: AtomicBool::new(false) }
+    pub(in crate::api) fn new(node: &Handle, peers: Arc<Peers>) -> Self {
+        Self {
+            raft: Arc::clone(node.raft()),
+            sessions: Arc::clone(node.sessions()),
+            peers,
+            forwarder_id: os::random_u64(),
+            may_be_open: AtomicBool::new(false),
+        }
     }
 
     /// Runs `close`, which waits for the clients' last requests, and meanwhile rolls back the
     /// forwarded transactions. The two run concurrently because a download can make `close` take a
     /// long time.
     pub(crate) fn end_transactions_during(&self, close: impl FnOnce() + Send) {
-        let Self { node, peers, forwarder_id, may_be_open } = self;
+        let Self { raft, peers, forwarder_id, may_be_open, .. } = self;
         let request = json!({ "forwarder": *forwarder_id });
         thread::scope(|scope| {
             let closing = scope.spawn(close);
@@ -75,7 +82,7 @@ impl ForwardedSessions {
             loop {
                 let is_closed = closing.is_finished();
                 if may_be_open.swap(false, Ordering::AcqRel)
-                    && let Some(leader) = node.raft().cluster().leader()
+                    && let Some(leader) = raft.cluster().leader()
                     && let Err(error) =
                         peers.ask_within(&leader.raft_address, "rollback", &request, ASK_MAX)
                 {
@@ -93,7 +100,7 @@ impl ForwardedSessions {
     pub(in crate::api) fn answer_rollback(&self, request: &Value) -> Value {
         let ended = request["forwarder"]
             .as_u64()
-            .map_or(0, |forwarder_id| self.node.sessions().end_forwarded(forwarder_id));
+            .map_or(0, |forwarder_id| self.sessions.end_forwarded(forwarder_id));
         json!({ "ended": ended })
     }
 }

@@ -112,7 +112,7 @@ fn local_findings(api: &Api) -> Vec<Finding> {
     all.extend(api.settings.backups.iter().flat_map(BackupHandle::local_findings));
     all.extend(api.all_users.file_findings());
     all.extend(cleartext_finding(api));
-    all.extend(blocked_writes(&api.node));
+    all.extend(blocked_writes(api.node.work()));
     for (name, _) in api.node.cluster_state().setting_values().overridden() {
         let text = format!("the cluster's setting overrides its flag -{name}");
         let fix = format!("remove the flag, or: {}", advice!("quorlite settings unset {}", name));
@@ -123,7 +123,7 @@ fn local_findings(api: &Api) -> Vec<Finding> {
 
 /// Returns a finding if secrets are sent to other members unencrypted.
 fn cleartext_finding(api: &Api) -> Option<Finding> {
-    check_secret_transit(&api.node).err()?;
+    check_secret_transit(api.node.network(), api.node.raft()).err()?;
     let targets = TargetSpec::all_in(&api.node.cluster_state().get());
     let has_secrets = api.users().is_some()
         || api.settings.tls.is_some()

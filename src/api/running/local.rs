@@ -15,7 +15,7 @@ use crate::common::findings::{Finding, FindingKind};
 use crate::common::http::Request;
 use crate::common::os;
 use crate::engine::running::{KillOutcome, RunningWork, WorkId, WorkPhase};
-use crate::node::Handle;
+use crate::node::{Handle, WorkControl};
 
 /// Work that has blocked writes for this long is reported by `doctor`. No ordinary write takes
 /// nearly as long.
@@ -110,8 +110,8 @@ impl WorkRequest {
 
 /// Returns a finding for `doctor` if some work has been blocking writes for a long time. An
 /// idle transaction is not reported while no other write is waiting for it.
-pub(in crate::api) fn blocked_writes(node: &Handle) -> Option<Finding> {
-    let blocker = node.work().running().blocker().filter(|blocker| blocker.time >= BLOCKING_MAX)?;
+pub(in crate::api) fn blocked_writes(work: &WorkControl) -> Option<Finding> {
+    let blocker = work.running().blocker().filter(|blocker| blocker.time >= BLOCKING_MAX)?;
     let is_harmless = blocker.waiting == 0 && blocker.work.facts().phase != WorkPhase::Writing;
     let fix = format!("wait for it, or roll it back: {}", blocker.advice());
     (blocker.work.is_open() && !is_harmless)

@@ -74,7 +74,7 @@ impl RouteCall<'_, '_> {
         let request = parse_request(&body.bytes)?;
         let is_private = needs_privacy(&request);
         if is_private {
-            check_secret_transit(self.node)?;
+            check_secret_transit(self.node.network(), self.node.raft())?;
         }
         self.forward_settings(&body.bytes)?;
         Ok((request, is_private))

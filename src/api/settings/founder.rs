@@ -6,6 +6,7 @@
 //! call `founder`. A target or setting that an operator's command has changed since is no longer
 //! treated as a copy, and is left alone.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,7 @@ use crate::api::encode::errors::ApiError;
 use crate::common::os;
 use crate::common::settings::{ClusterState, ClusterValue, Record};
 use crate::common::util::advice::advice;
-use crate::node::{Handle, Patience, StateError};
+use crate::node::{Handle, Health, Patience, RaftStatus, RequestContext, StateError, StateStore};
 use crate::recovery::backup::{BackupHandle, InheritedTargets, TargetSpec};
 
 /// A record in the cluster state which shows that `init` has copied the founder's configuration, so
@@ -34,7 +35,11 @@ impl Record for InitDone {
 
 /// Keeps the cluster's copies of the founder's targets and flags up to date.
 pub(crate) struct FounderCopies {
-    node: Handle,
+    raft: Arc<RaftStatus>,
+    health: Arc<Health>,
+    cluster_state: Arc<StateStore>,
+    folder: PathBuf,
+    context: RequestContext,
     peers: Arc<Peers>,
     tickets: Arc<MemberTickets>,
     backups: Option<BackupHandle>,
@@ -116,13 +121,24 @@ fn inherited_values(state: &ClusterState) -> Vec<String> {
 
 impl FounderCopies {
     pub(in crate::api) fn new(
-        node: Handle,
+        node: &Handle,
         peers: Arc<Peers>,
         tickets: Arc<MemberTickets>,
         backups: Option<BackupHandle>,
     ) -> Self {
         let (progress, warning) = (Mutex::default(), Mutex::default());
-        Self { node, peers, tickets, backups, progress, warning }
+        Self {
+            raft: Arc::clone(node.raft()),
+            health: Arc::clone(node.health()),
+            cluster_state: Arc::clone(node.cluster_state()),
+            folder: node.folder().to_owned(),
+            context: RequestContext::default(),
+            peers,
+            tickets,
+            backups,
+            progress,
+            warning,
+        }
     }
 
     /// Returns the latest warning of [`Self::update`].
@@ -134,14 +150,14 @@ impl FounderCopies {
     /// caller must try again later. The users are not copied, so that editing their file continues
     /// to work.
     pub(crate) fn import_at_init(&self) -> bool {
-        if !self.node.raft().is_leader() || self.node.health().check_ready().is_err() {
+        if !self.raft.is_leader() || self.health.check_ready().is_err() {
             return false;
         }
-        let Ok(files) = HostConfig::without_users(&self.node, self.backups.as_ref()) else {
+        let Ok(files) = self.host_config() else {
             return false;
         };
         let changed = self.edit_copies(&|state| files.make_copies(state));
-        let begin = || self.node.cluster_state().begin(self.node.request(), &Patience::default());
+        let begin = || self.cluster_state.begin(&self.context, &Patience::default());
         match changed.and_then(|()| begin().map_err(StateError::Propose)) {
             Ok(()) => files.warnings.iter().for_each(|warning| log::warn!("{warning}")),
             Err(StateError::Propose(_)) => return false,
@@ -153,26 +169,25 @@ impl FounderCopies {
         true
     }
 
+    fn host_config(&self) -> Result<HostConfig, ApiError> {
+        HostConfig::without_users(&self.cluster_state, &self.folder, self.backups.as_ref())
+    }
+
     fn edit_copies(&self, edit: &dyn Fn(&mut ClusterState)) -> Result<(), StateError<ApiError>> {
-        self.node.cluster_state().change(
-            self.node.request(),
-            "the box of init",
-            &Patience::default(),
-            |state| {
-                edit(state);
-                Ok(())
-            },
-        )
+        self.cluster_state.change(&self.context, "the box of init", &Patience::default(), |state| {
+            edit(state);
+            Ok(())
+        })
     }
 
     /// On the founder, brings the copies up to date. Returns a warning for as long as that fails.
     pub(crate) fn update(&self) -> Option<String> {
-        if !self.node.cluster_state().setting_values().is_founder {
+        if !self.cluster_state.setting_values().is_founder {
             return None;
         }
         let mut progress = os::lock(&self.progress);
         let fixes = self.fixes_after_update(&mut progress)?;
-        let warning = (!fixes.is_empty() && self.node.raft().cluster().members.len() > 1).then(|| {
+        let warning = (!fixes.is_empty() && self.raft.cluster().members.len() > 1).then(|| {
             format!(
                 "the other nodes still have the earlier targets or flags of this node, on which \
                  init was run. They are updated once a leader accepts the change. If this \
@@ -191,7 +206,7 @@ impl FounderCopies {
     /// that remain necessary. Returns `None` while the backup configuration file has an error; the
     /// backup subsystem reports that error and continues unchanged.
     fn fixes_after_update(&self, progress: &mut FounderProgress) -> Option<Vec<String>> {
-        let (backups, state) = (self.backups.as_ref()?, self.node.cluster_state().get());
+        let (backups, state) = (self.backups.as_ref()?, self.cluster_state.get());
         let versions = Some((backups.version(), state.settings_version()));
         if progress.compared == versions {
             return Some(Vec::new());
@@ -199,7 +214,7 @@ impl FounderCopies {
         let mut fixes = Vec::new();
         if !InheritedTargets::from_state(&state).is_empty() || !inherited_values(&state).is_empty()
         {
-            let files = HostConfig::without_users(&self.node, self.backups.as_ref()).ok()?;
+            let files = self.host_config().ok()?;
             backups.reload().ok()?;
             fixes = files.fixes(&state);
             let copy = json!(files);
@@ -219,16 +234,16 @@ impl FounderCopies {
     /// Sends the founder's configuration to the leader, and returns `None` on failure. It may
     /// contain secrets, which is safe because the nodes of a cluster created by `init` use TLS.
     fn send_copy(&self, files: &Value) -> Option<()> {
-        let applied = if self.node.raft().is_leader() {
+        let applied = if self.raft.is_leader() {
             self.apply_copy(files)?
         } else {
-            let address = self.node.raft().cluster().leader()?.raft_address.clone();
+            let address = self.raft.cluster().leader()?.raft_address.clone();
             self.tickets.with_ticket(json!({ "files": files }), |request| {
                 self.peers.ask_within(&address, "founder", request, SETTINGS_ANSWER_MAX).ok()
             })?
         };
         // Wait until this node has applied the change, so that the next comparison sees it.
-        await_state(&self.node, applied.as_u64()?);
+        await_state(&self.cluster_state, applied.as_u64()?);
         Some(())
     }
 
@@ -241,8 +256,8 @@ impl FounderCopies {
 
     fn apply_copy(&self, files: &Value) -> Option<Value> {
         let files = HostConfig::deserialize(files).ok()?;
-        self.node.health().check_ready().ok()?;
+        self.health.check_ready().ok()?;
         self.edit_copies(&|state| files.update_copies(state)).ok()?;
-        Some(json!(self.node.cluster_state().get().version()))
+        Some(json!(self.cluster_state.get().version()))
     }
 }

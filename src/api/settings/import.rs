@@ -10,6 +10,8 @@
 //! capture is never turned off. Users and targets that exist only on another node stay there. If
 //! the host's file has no user `*`, that user is removed, so that all nodes require a login.
 
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -28,7 +30,7 @@ use crate::common::settings::routes::{ImportReport, ImportRequest, ImportedRecor
 use crate::common::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
 use crate::common::util::advice::advice;
 use crate::integrations::cdc;
-use crate::node::Handle;
+use crate::node::StateStore;
 use crate::recovery::backup::{
     BackupHandle, FileTargets, InheritedTargets, TargetChange, TargetError, TargetSpec,
 };
@@ -50,7 +52,8 @@ impl HostConfig {
     /// Reads this host's backup targets and flags. Also makes the node reload its `-auto-backup`
     /// file.
     pub(super) fn without_users(
-        node: &Handle,
+        store: &StateStore,
+        folder: &Path,
         backups: Option<&BackupHandle>,
     ) -> Result<Self, ApiError> {
         let file = backups.and_then(BackupHandle::file);
@@ -62,10 +65,9 @@ impl HostConfig {
             backups.reload().ok();
             backups.held().map_or(Ok(()), |error| Err(TargetError::Held(error)))?;
         }
-        let mut files =
-            Self { values: node.cluster_state().setting_values().flags.clone(), ..Self::default() };
+        let mut files = Self { values: store.setting_values().flags.clone(), ..Self::default() };
         for target in shared {
-            match target.check(node.folder()) {
+            match target.check(folder) {
                 Ok(()) => files.targets.push(target),
                 Err(error) => {
                     unshared.push(format!("{} stays local to this node: {error}", target.place()));
@@ -228,9 +230,10 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let message = format!("node {id} imports only its own files: call the chosen node itself");
         return Err(refusal(400, message).into());
     }
+    let (store, backups) = (api.node.cluster_state(), api.settings.backups.as_ref());
     let mut files = HostConfig {
         users: api.all_users.file_import()?,
-        ..HostConfig::without_users(&api.node, api.settings.backups.as_ref())?
+        ..HostConfig::without_users(store, api.node.folder(), backups)?
     };
     if api.all_users.listing().users.iter().any(|user| user.source == "file") {
         files.warnings.push(MOVED_USERS.to_owned());
@@ -239,7 +242,7 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     files.add_contested_values(api, &members);
     files.warn_about_kept_values(&call.node.cluster_state().get());
     if files.has_secret() && !request.allow_cleartext {
-        check_secret_transit(&api.node)?;
+        check_secret_transit(api.node.network(), api.node.raft())?;
     }
     if request.dry_run {
         let mut state = ClusterState::clone(&call.node.cluster_state().get());

@@ -21,7 +21,7 @@ use crate::common::settings::calls::{
 };
 use crate::common::settings::{ClusterState, Setting, SettingValues};
 use crate::integrations::cdc;
-use crate::node::{Handle, Member};
+use crate::node::{Handle, Member, Network, RaftStatus, StateStore};
 
 /// The polling interval while waiting for a change to be applied. It is negligible compared with
 /// the duration of a command.
@@ -29,7 +29,9 @@ pub(in crate::api) const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// Answers questions about this node's own users and values, and puts them to all members.
 pub(crate) struct SettingsQueries {
-    node: Handle,
+    raft: Arc<RaftStatus>,
+    network: Arc<Network>,
+    cluster_state: Arc<StateStore>,
     peers: Arc<Peers>,
     tickets: Arc<MemberTickets>,
     users: Arc<Users>,
@@ -43,14 +45,24 @@ pub(crate) struct SettingsQueries {
 
 impl SettingsQueries {
     pub(in crate::api) fn new(
-        node: Handle,
+        node: &Handle,
         peers: Arc<Peers>,
         tickets: Arc<MemberTickets>,
         users: Arc<Users>,
         has_secret: bool,
     ) -> Self {
         let (verifies_nodes, join_as) = (OnceLock::new(), OnceLock::new());
-        Self { node, peers, tickets, users, has_secret, verifies_nodes, join_as }
+        Self {
+            raft: Arc::clone(node.raft()),
+            network: Arc::clone(node.network()),
+            cluster_state: Arc::clone(node.cluster_state()),
+            peers,
+            tickets,
+            users,
+            has_secret,
+            verifies_nodes,
+            join_as,
+        }
     }
 
     pub(crate) fn set_join_user(&self, name: &str) {
@@ -72,7 +84,7 @@ impl SettingsQueries {
     pub(in crate::api) fn user_digests(&self) -> Vec<String> {
         let mut digests = self.users.digests().to_vec();
         let is_guarded = self.has_secret || self.verifies_nodes.get() == Some(&true);
-        let is_private = is_guarded && check_secret_transit(&self.node).is_ok();
+        let is_private = is_guarded && check_secret_transit(&self.network, &self.raft).is_ok();
         if !is_private && self.users.has_only_plain_passwords() {
             digests.pop();
         }
@@ -82,7 +94,7 @@ impl SettingsQueries {
     /// Returns the values that are effective on this node under `state`, without secrets, so that
     /// the members can compare them.
     pub(in crate::api) fn value_summaries(&self, state: &ClusterState) -> BTreeMap<String, String> {
-        let local = self.node.cluster_state().setting_values();
+        let local = self.cluster_state.setting_values();
         let values = SettingValues::new(&local.flags, local.is_founder, state);
         let summary =
             |value: Value| if value.is_object() { cdc::summary(&value) } else { value.to_string() };
@@ -99,11 +111,11 @@ impl SettingsQueries {
                 json!(TicketAnswer { is_own: self.tickets.is_held(&ticket) })
             }
             Ok(SettingsQuery::Records { records }) => {
-                let differ = self.node.cluster_state().get().differing_records(&records);
+                let differ = self.cluster_state.get().differing_records(&records);
                 json!(RecordsAnswer { differ })
             }
             Ok(SettingsQuery::Value { value: name }) => {
-                let value = self.value_summaries(&self.node.cluster_state().get()).remove(&name);
+                let value = self.value_summaries(&self.cluster_state.get()).remove(&name);
                 json!(ValueAnswer { value })
             }
             Ok(SettingsQuery::User { user }) => json!(UserAnswer {
@@ -112,7 +124,7 @@ impl SettingsQueries {
                 is_open: !self.users.are_enforced(),
             }),
             Ok(SettingsQuery::Version { version }) => {
-                await_state(&self.node, version);
+                await_state(&self.cluster_state, version);
                 json!({})
             }
             Err(_) => json!({}),
@@ -135,9 +147,12 @@ impl SettingsQueries {
 
 /// Fails unless the members communicate over TLS or loopback, so that secrets can be sent
 /// safely.
-pub(in crate::api) fn check_secret_transit(node: &Handle) -> Result<(), ApiError> {
-    match node.network().cleartext_address() {
-        Some(address) if node.raft().cluster().members.len() > 1 => {
+pub(in crate::api) fn check_secret_transit(
+    network: &Network,
+    raft: &RaftStatus,
+) -> Result<(), ApiError> {
+    match network.cleartext_address() {
+        Some(address) if raft.cluster().members.len() > 1 => {
             let message = format!(
                 "nothing was changed: a secret would cross the network unencrypted, because \
                  the Raft address {address} has no TLS. Set -node-cert and -node-key, or \
@@ -150,9 +165,9 @@ pub(in crate::api) fn check_secret_transit(node: &Handle) -> Result<(), ApiError
 }
 
 /// Waits for a limited time until this node has applied version `wanted` of the cluster state.
-pub(super) fn await_state(node: &Handle, wanted: u64) {
+pub(super) fn await_state(store: &StateStore, wanted: u64) {
     let began = Instant::now();
-    while node.cluster_state().get().version() < wanted && began.elapsed() < SETTINGS_ANSWER_MAX {
+    while store.get().version() < wanted && began.elapsed() < SETTINGS_ANSWER_MAX {
         thread::sleep(POLL_EVERY);
     }
 }

@@ -6,6 +6,7 @@
 //! see, which shows whether the hosts share a disk. A failure on a voter refuses the targets,
 //! unless the request is forced. Only `same_disk` permits a directory on the disk of the data.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::api::cluster::peers::{Peers, SETTINGS_ANSWER_MAX};
 use crate::api::cluster::tickets::MemberTickets;
 use crate::api::encode::errors::ApiError;
 use crate::common::os;
-use crate::node::{Handle, Member};
+use crate::node::{Handle, Member, RaftStatus, StateStore};
 use crate::recovery::backup::{self, BackupHandle, TargetSpec, TargetTrial, TrialStep};
 
 /// Each member with the result of its trial, or `None` if it did not respond.
@@ -32,7 +33,9 @@ struct TrialProblems {
 
 /// Brings a change of the backup targets to all members: a trial before it, and a reload after it.
 pub(in crate::api) struct TargetRollout {
-    node: Handle,
+    raft: Arc<RaftStatus>,
+    cluster_state: Arc<StateStore>,
+    folder: PathBuf,
     peers: Arc<Peers>,
     tickets: Arc<MemberTickets>,
     backups: Option<BackupHandle>,
@@ -40,12 +43,19 @@ pub(in crate::api) struct TargetRollout {
 
 impl TargetRollout {
     pub(in crate::api) fn new(
-        node: Handle,
+        node: &Handle,
         peers: Arc<Peers>,
         tickets: Arc<MemberTickets>,
         backups: Option<BackupHandle>,
     ) -> Self {
-        Self { node, peers, tickets, backups }
+        Self {
+            raft: Arc::clone(node.raft()),
+            cluster_state: Arc::clone(node.cluster_state()),
+            folder: node.folder().to_owned(),
+            peers,
+            tickets,
+            backups,
+        }
     }
 
     /// Validates targets that are about to be added to the cluster, and tests them on all members.
@@ -56,9 +66,9 @@ impl TargetRollout {
         is_forced: bool,
     ) -> Result<Vec<String>, ApiError> {
         let in_effect = self.backups.as_ref().map_or_default(BackupHandle::tested_summaries);
-        let (state, mut warnings) = (self.node.cluster_state().get(), Vec::new());
+        let (state, mut warnings) = (self.cluster_state.get(), Vec::new());
         for target in targets {
-            warnings.extend(target.review(&in_effect, &state, self.node.folder(), is_forced)?);
+            warnings.extend(target.review(&in_effect, &state, &self.folder, is_forced)?);
         }
         Ok([self.try_on_members(targets, is_forced)?, warnings].concat())
     }
@@ -126,7 +136,7 @@ impl TargetRollout {
             *target = target.with_same_disk(request["same_disk"][position].as_bool());
         }
         let (backups, step) = (self.backups.as_ref()?, TrialStep::read(request)?);
-        let node = self.node.raft().cluster().id;
+        let node = self.raft.cluster().id;
         Some(json!(TargetTrial::run(backups, &targets, &step, [request["trial"].as_str()?, &node])))
     }
 

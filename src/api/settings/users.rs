@@ -127,7 +127,7 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
     let body = call.body()?;
     let request = UserRequest::parse(&body.bytes, route)?;
     if route.fields().contains(&"hash") && request.hash.is_none() && !request.allow_cleartext {
-        check_secret_transit(call.node)?;
+        check_secret_transit(call.node.network(), call.node.raft())?;
     }
     call.forward_settings(&body.bytes)?;
     let (api, name) = (call.api, request.username.as_str());

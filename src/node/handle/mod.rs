@@ -32,7 +32,7 @@ pub(super) mod raft;
 pub(super) mod reads;
 pub(super) mod repair;
 pub(super) mod routes;
-mod sessions;
+pub(super) mod sessions;
 pub(super) mod status;
 pub(super) mod time_travel;
 mod write_hold;

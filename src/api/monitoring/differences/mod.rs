@@ -29,7 +29,7 @@ use crate::api::settings::members::SettingsQueries;
 use crate::common::findings::Finding;
 use crate::common::os::{self, Sleeper, Worker};
 use crate::engine::run::extensions;
-use crate::node::{Handle, Member};
+use crate::node::{Handle, Member, RaftStatus, StateStore};
 use crate::recovery::backup::BackupHandle;
 
 /// The polling interval of the thread. A change is logged on all members within two intervals, and
@@ -59,7 +59,8 @@ struct ComparisonInputs {
 
 /// Fetches the members' effective settings, and caches them until something changes.
 pub(crate) struct SettingsComparison {
-    node: Handle,
+    raft: Arc<RaftStatus>,
+    cluster_state: Arc<StateStore>,
     peers: Arc<Peers>,
     local: Arc<SettingsQueries>,
     backups: Option<BackupHandle>,
@@ -71,13 +72,21 @@ pub(crate) struct SettingsComparison {
 
 impl SettingsComparison {
     pub(in crate::api) fn new(
-        node: Handle,
+        node: &Handle,
         peers: Arc<Peers>,
         local: Arc<SettingsQueries>,
         backups: Option<BackupHandle>,
     ) -> Self {
         let (announcements, last) = (AtomicU64::new(0), Mutex::default());
-        Self { node, peers, local, backups, announcements, last }
+        Self {
+            raft: Arc::clone(node.raft()),
+            cluster_state: Arc::clone(node.cluster_state()),
+            peers,
+            local,
+            backups,
+            announcements,
+            last,
+        }
     }
 
     /// Handles the call `in-effect` from another member.
@@ -85,17 +94,14 @@ impl SettingsComparison {
         if InEffectRequest::deserialize(request).is_ok_and(|request| request.changed) {
             self.announcements.fetch_add(1, Ordering::Relaxed);
         }
-        json!(InEffectResponse {
-            id: self.node.raft().cluster().id,
-            in_effect: self.settings_in_effect()
-        })
+        json!(InEffectResponse { id: self.raft.cluster().id, in_effect: self.settings_in_effect() })
     }
 
     /// Summarises this node's effective settings. Retries if the cluster's settings change
     /// meanwhile, so that the summary matches its version.
     fn settings_in_effect(&self) -> SettingsInEffect {
         loop {
-            let state = self.node.cluster_state().get();
+            let state = self.cluster_state.get();
             let settings = SettingsInEffect {
                 version: state.version(),
                 basis: state.settings_digest(),
@@ -105,7 +111,7 @@ impl SettingsComparison {
                 extensions: Some(extensions::checksums()),
                 processor: std::env::consts::ARCH.to_owned(),
             };
-            let after = self.node.cluster_state().get();
+            let after = self.cluster_state.get();
             if after.version() == settings.version || after.settings_digest() == settings.basis {
                 return settings;
             }
@@ -115,7 +121,7 @@ impl SettingsComparison {
     fn comparison_inputs(&self) -> ComparisonInputs {
         ComparisonInputs {
             announcements: self.announcements.load(Ordering::Relaxed),
-            members: self.node.raft().cluster().members,
+            members: self.raft.cluster().members,
             // Ignore the version, because renewing a lock raises it without changing any setting.
             local: SettingsInEffect { version: 0, ..self.settings_in_effect() },
         }
@@ -147,7 +153,7 @@ impl SettingsComparison {
     /// Fetches one member's settings. Returns `None` if the member does not respond.
     fn fetch_one(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
         let Member { id, raft_address, is_voter, .. } = member.clone();
-        let in_effect = if id == self.node.raft().cluster().id {
+        let in_effect = if id == self.raft.cluster().id {
             self.settings_in_effect()
         } else {
             let body = self
