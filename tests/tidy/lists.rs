@@ -240,6 +240,7 @@ pub(super) const NEVER: [(&str, &[&str]); 2] = [
 /// The files with thread-locals for SQLite, each with the callback that gets no argument from us.
 pub(super) const SQLITE_CALLBACKS: &[(&str, &str)] = &[
     ("common/memory/job.rs", "the allocator"),
+    ("common/os/fs/progress.rs", "xRead, xWrite and xSync"),
     ("engine/cache/file.rs", "xOpen"),
     ("engine/query/clock.rs", "xCurrentTimeInt64"),
     ("engine/run/checksum_vfs.rs", "xRead"),

@@ -124,19 +124,6 @@ pub fn thread_id() -> u64 {
     name.and_then(|name| name.parse().ok()).unwrap_or(0)
 }
 
-/// Like [`thread_id`], without a system call. The C library knows the ID, and reveals it in the
-/// number of the thread's CPU clock. The two differ if `/proc` belongs to another PID namespace.
-#[expect(unsafe_code, reason = "rustix has no wrapper (pthread_getcpuclockid(3))")]
-pub(super) fn quick_thread_id() -> u64 {
-    /// A CPU clock's number is the complement of the ID, followed by this many bits for the kind of
-    /// clock. That is part of the kernel's interface (Linux: posix-timers.h).
-    const KIND_BITS: u32 = 3;
-    let mut clock: libc::clockid_t = 0;
-    // SAFETY: the calling thread exists, and `clock` outlives the call.
-    let code = unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut clock) };
-    if code == 0 { u64::try_from(!(clock >> KIND_BITS)).unwrap_or(0) } else { 0 }
-}
-
 /// A sample of a thread's scheduling state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Activity {
@@ -176,12 +163,6 @@ mod tests {
         let changed = spawn("batch", move || (wake_without_preempting(), policy()).1);
         let expected = if before == libc::SCHED_OTHER { libc::SCHED_BATCH } else { before };
         assert_eq!((changed.unwrap().join().unwrap(), policy()), (expected, before));
-    }
-
-    #[test]
-    fn the_quick_thread_id_is_that_of_the_kernel() {
-        let ids = spawn("other", || (quick_thread_id(), thread_id())).unwrap().join().unwrap();
-        assert_eq!((ids.0, quick_thread_id()), (ids.1, thread_id()));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::device::{self, ThreadState};
-use crate::common::os::threads::quick_thread_id;
+use crate::common::os::threads::thread_id;
 
 /// How many calls can be watched at the same time. Further calls are not watched, because a hang
 /// would also show in the watched ones.
@@ -44,6 +44,12 @@ static DIRECTORIES: RwLock<Vec<PathBuf>> = RwLock::new(Vec::new());
 
 /// The number of the device that holds the data directory.
 static DEVICE: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// This thread's id, for the calls that SQLite makes through `xRead`, `xWrite` and `xSync`.
+    /// Looking it up costs more than such a call.
+    static THREAD: u64 = thread_id() & THREAD_MASK;
+}
 
 /// The location of a file, which decides whether its calls are watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +84,7 @@ impl Watch {
     #[inline(never)]
     pub(super) fn begin(self) -> Option<RunningCall<'static>> {
         match self {
-            Self::DataDirectory => DISK.begin(quick_thread_id() & THREAD_MASK, milliseconds()),
+            Self::DataDirectory => DISK.begin(THREAD.with(|id| *id), milliseconds()),
             Self::Elsewhere => None,
         }
     }
