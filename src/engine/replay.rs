@@ -48,6 +48,8 @@ pub(crate) type BodyOf<'a> = &'a dyn Fn(&str) -> Result<PathBuf, String>;
 
 /// A database in a temporary directory, which no other thread uses.
 pub(crate) struct Replay {
+    /// Its connection reads through `machine`, and is dropped first.
+    sql: SqlReplayer,
     machine: StateMachine,
     /// The indexes of entries that are to be skipped instead of applied.
     pub(crate) skipped: BTreeSet<Index>,
@@ -60,7 +62,7 @@ impl Replay {
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
         let options = Options { directory: dir.to_owned(), readers_max: 0, backup_limits };
         let machine = StateMachine::open(&options).map_err(|error| error.to_string())?;
-        Ok(Self { machine, skipped: BTreeSet::new() })
+        Ok(Self { sql: SqlReplayer::default(), machine, skipped: BTreeSet::new() })
     }
 
     /// The database and its position in the log.
@@ -74,13 +76,12 @@ impl Replay {
         mut entries: &[Entry],
         body_of: BodyOf<'_>,
     ) -> Result<(), Unapplied> {
-        let mut sql = SqlReplayer::default();
         while let Some(first) = entries.first() {
             // A shared transaction that fails changes nothing, so retry the first entry alone to
             // find the failing entry and its error.
             let count = match self.write_together(entries) {
                 Ok(count @ 1..) => count,
-                Ok(0) | Err(_) => self.apply_one(first, body_of, &mut sql).map(|()| 1)?,
+                Ok(0) | Err(_) => self.apply_one(first, body_of).map(|()| 1)?,
             };
             entries = &entries[count..];
             if self.machine.sizes().wal()?.to_copy > WAL_BYTES_MAX {
@@ -101,6 +102,7 @@ impl Replay {
 
     /// Closes the database and returns the path of its file, which then needs no WAL.
     pub(crate) fn finish(mut self) -> Result<PathBuf, String> {
+        self.sql = SqlReplayer::default();
         let done = self.machine.checkpoint(Duration::ZERO).map_err(|fault| fault.to_string())?;
         if !done.complete {
             return Err("SQLite did not checkpoint the whole WAL: try again".to_owned());
@@ -124,12 +126,7 @@ impl Replay {
         Unapplied::check(&written).map(|()| written.len())
     }
 
-    fn apply_one(
-        &mut self,
-        entry: &Entry,
-        body_of: BodyOf<'_>,
-        sql: &mut SqlReplayer,
-    ) -> Result<(), Unapplied> {
+    fn apply_one(&mut self, entry: &Entry, body_of: BodyOf<'_>) -> Result<(), Unapplied> {
         let id = entry.id;
         if entry.kind != EntryKind::Command {
             self.machine.skip(id, None);
@@ -143,7 +140,9 @@ impl Replay {
                 self.machine.skip(id, Some(stamp));
             }
             Work::Read | Work::State(_) => self.machine.skip(id, Some(stamp)),
-            Work::Batch(batch) => drop(sql.apply(&mut self.machine, &[Task { id, stamp, batch }])?),
+            Work::Batch(batch) => {
+                drop(self.sql.apply(&mut self.machine, &[Task { id, stamp, batch }])?)
+            }
             Work::Load { only_if_empty: true, .. } if !self.machine.is_empty()? => {
                 self.machine.skip(id, Some(stamp));
             }
@@ -158,7 +157,7 @@ impl Replay {
                 drop(replaced?);
             }
             Work::Script { sha256 } => {
-                drop(sql.run_script(&mut self.machine, id, stamp, &body_of(sha256)?)?);
+                drop(self.sql.run_script(&mut self.machine, id, stamp, &body_of(sha256)?)?);
             }
             Work::Begin { changed, pages } => {
                 Unapplied::check(&[self.machine.begin_pages(id, stamp, (*changed, *pages))?])?;
@@ -177,23 +176,40 @@ impl Replay {
     }
 }
 
-/// Applies a prefix of `entries`, the first of which holds SQL because an old release wrote it.
-/// `body` is that entry's detached body, if it has one. Returns the outcomes of each applied entry.
-pub(crate) fn apply_older(
-    machine: &mut StateMachine,
-    entries: &[(EntryId, Cow<'_, Command>)],
-    body: Option<&Path>,
-) -> Result<Vec<Vec<Outcome>>, Fault> {
-    let mut replayer = SqlReplayer::default();
-    if let ([(id, command), ..], Some(script)) = (entries, body) {
-        return Ok(vec![vec![replayer.run_script(machine, *id, command.stamp, script)?]]);
+/// Applies the entries that hold SQL because an old release wrote them.
+///
+/// Consecutive entries share a connection, as they did in that release. Replace this value after
+/// installing a snapshot, because its connection would still see the old database.
+#[derive(Default)]
+pub(crate) struct OlderEntries(SqlReplayer);
+
+impl OlderEntries {
+    /// Applies a prefix of `entries`, the first of which must be such an entry. `body` is its
+    /// detached body, if it has one. Returns the stamp and the outcomes of each applied entry.
+    pub(crate) fn apply<'c>(
+        &mut self,
+        machine: &mut StateMachine,
+        mut entries: impl Iterator<Item = (EntryId, Cow<'c, Command>)>,
+        body: Option<&Path>,
+    ) -> Result<Vec<(Stamp, Vec<Outcome>)>, Fault> {
+        if let Some(script) = body
+            && let Some((id, command)) = entries.next()
+        {
+            let outcome = self.0.run_script(machine, id, command.stamp, script)?;
+            return Ok(vec![(command.stamp, vec![outcome])]);
+        }
+        let batches = entries.map_while(|(id, command)| match command.into_owned() {
+            Command { stamp, work: Work::Batch(batch) } => Some((id, stamp, batch)),
+            _ => None,
+        });
+        let batches: Vec<_> = batches.collect();
+        let tasks: Vec<_> = batches
+            .iter()
+            .map(|(id, stamp, batch)| Task { id: *id, stamp: *stamp, batch })
+            .collect();
+        let applied = self.0.apply(machine, &tasks)?;
+        Ok(tasks.iter().zip(applied).map(|(task, done)| (task.stamp, done.outcomes)).collect())
     }
-    let tasks = entries.iter().map_while(|(id, command)| match &command.work {
-        Work::Batch(batch) => Some(Task { id: *id, stamp: command.stamp, batch }),
-        _ => None,
-    });
-    let applied = replayer.apply(machine, &tasks.collect::<Vec<_>>())?;
-    Ok(applied.into_iter().map(|applied| applied.outcomes).collect())
 }
 
 /// Decodes an entry that holds its changed pages inline. Returns `None` for any other entry.

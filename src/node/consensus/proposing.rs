@@ -30,6 +30,10 @@ use crate::replication::storage::Entry;
 impl Consensus {
     /// Appends a proposal to the log, unless the node cannot accept more writes.
     pub(super) fn propose(&mut self, proposal: Proposal) {
+        debug_assert!(
+            !matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. }),
+            "SQL goes to the writer thread, and only its pages go into the log"
+        );
         // The requests that produced a page entry were already admitted before they ran.
         if !matches!(proposal.command.work, Work::Pages(_))
             && let Err(error) = self.shared.admit(&proposal)

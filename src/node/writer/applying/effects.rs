@@ -17,7 +17,7 @@ use crate::common::settings::StateChange;
 use crate::common::stats::{self, Stat};
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::engine::files::alone;
-use crate::engine::replay;
+use crate::engine::replay::{self, OlderEntries};
 use crate::engine::run::fault::Fault;
 use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::engine::sizes::DatabaseSizes;
@@ -31,7 +31,7 @@ use crate::node::shared::SharedState;
 use crate::node::writer::store::Store;
 use crate::node::writer::upkeep::Upkeep;
 use crate::replication::command::{Changes, Command, Pages, Stamp, Work};
-use crate::replication::raft::{EntryId, EntryKind, Index, leadership_in};
+use crate::replication::raft::{EntryKind, Index, leadership_in};
 use crate::replication::storage::Entry;
 
 /// Bytes of changes per SQLite transaction. Trades the cost of commits against latency.
@@ -66,6 +66,7 @@ impl AppliedRun {
 pub(in crate::node::writer) struct EntryEffects {
     /// Entries that the operator has listed to be skipped.
     skipped: BTreeSet<Index>,
+    older: OlderEntries,
     settings: NamedSettings,
     divergence: DivergenceAlarm,
     shared: Arc<SharedState>,
@@ -81,6 +82,7 @@ impl EntryEffects {
         let (shared, sessions) = (|| Arc::clone(&channels.shared), Arc::clone(&channels.sessions));
         Self {
             skipped,
+            older: OlderEntries::default(),
             settings: NamedSettings::new(host, free_bytes_min, sessions, shared()),
             divergence: DivergenceAlarm::new(channels.tasks.clone(), shared()),
             shared: shared(),
@@ -89,6 +91,12 @@ impl EntryEffects {
 
     pub(in crate::node::writer) fn settings(&self) -> &NamedSettings {
         &self.settings
+    }
+
+    /// Forgets what earlier entries have left open, because the database may have been replaced
+    /// since.
+    pub(super) fn reset(&mut self) {
+        self.older = OlderEntries::default();
     }
 
     /// Applies the leading entries of `run` that can share one transaction, or else only the first
@@ -105,11 +113,6 @@ impl EntryEffects {
         }
         store.publish_events(group.iter().map(|(entry, command)| (*entry, &**command)))?;
         self.write_pages(store, upkeep, &group)
-    }
-
-    /// Whether the operator has listed the entry to be skipped.
-    fn is_skipped(&self, id: EntryId, command: &Command) -> bool {
-        replay::should_skip(&self.skipped, id.index, &command.work)
     }
 
     /// Writes the pages that a leader's transactions changed.
@@ -206,7 +209,7 @@ impl EntryEffects {
             apply_raft_entry(store, entry);
             return Ok(AppliedRun::single(Vec::new(), None));
         };
-        if self.is_skipped(id, &command) {
+        if replay::should_skip(&self.skipped, id.index, &command.work) {
             log::warn!("entry {} is skipped because {} lists it", id.index, skipped::NAME);
             store.change(|machine, _| machine.skip(id, None));
             return Ok(AppliedRun::single(vec![failed(skipped::SKIPPED.to_owned())], None));
@@ -254,21 +257,25 @@ impl EntryEffects {
 
     /// Hands the leading entries of `run`, which an old release wrote, to the engine's replayer.
     fn apply_older(
-        &self,
+        &mut self,
         store: &mut Store,
         run: &VecDeque<NewEntry>,
     ) -> Result<AppliedRun, Fault> {
+        let Self { older, skipped, .. } = self;
         let decoded = run.iter().map_while(|new| Some((new.entry.id, command_of(new)?)));
-        let entries: Vec<_> =
-            decoded.take_while(|(id, command)| !self.is_skipped(*id, command)).collect();
+        let entries = decoded
+            .take_while(|(id, command)| !replay::should_skip(skipped, id.index, &command.work));
         let sha256 = Command::body_named_by(&run[0].entry.body).ok().flatten();
         let body = sha256.map(|sha256| store.saver_mut().bodies_mut().path(&sha256)).transpose()?;
-        let outcomes = store.change(|machine, drafter| {
+        let applied = store.change(|machine, drafter| {
             drafter.discard();
-            replay::apply_older(machine, &entries, body.as_deref())
+            older.apply(machine, entries, body.as_deref())
         })?;
-        let stamp = entries[..outcomes.len()].last().map(|(_, command)| command.stamp);
-        Ok(AppliedRun { outcomes, stamp })
+        let stamp = applied.last().map(|(stamp, _)| *stamp);
+        Ok(AppliedRun {
+            outcomes: applied.into_iter().map(|(_, outcomes)| outcomes).collect(),
+            stamp,
+        })
     }
 
     /// Applies the change of the cluster state in the last applied entry.

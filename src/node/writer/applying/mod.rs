@@ -110,6 +110,7 @@ impl EntryApplier {
 
     /// Applies committed entries until none is left or one fails.
     pub(super) fn apply_committed(&mut self, store: &mut Store, upkeep: &mut Upkeep) {
+        self.effects.reset();
         if self.is_paused(store) || self.retry_at.is_some_and(|at| os::now() < at) {
             return;
         }
