@@ -41,6 +41,7 @@
 //! | `history/` | decodes the statements of log entries, and their outcomes |
 //! | `generated_scripts` | the comments that mark the scripts of reverts and table restores |
 //! | `keys/` | the table of idempotency keys: its names, and how it is hidden |
+//! | `user_objects` | tells the user's tables from Quorlite's own |
 //! | `locks/` | presents the cluster's locks as a table |
 //! | `capture/` | records changed rows as events, for change data capture |
 //! | `query/` | the pool of read connections |
@@ -99,6 +100,7 @@ pub(crate) mod state_pages;
 pub(crate) mod stored;
 pub(crate) mod temporary_vfs;
 pub(crate) mod undo_log;
+pub(crate) mod user_objects;
 mod vfs_adapter;
 pub(crate) mod virtual_file;
 pub mod write;

@@ -6,8 +6,7 @@
 
 use rusqlite::{Connection, Result};
 
-use super::{NAMES, PLAIN, SPARE, definition, names_sql, tables};
-use crate::engine::locks;
+use super::{NAMES, PLAIN, definition, names_sql, tables};
 use crate::engine::run::authorizer::Authorizer;
 use crate::engine::run::schema;
 use crate::engine::sql::schema_sql::with_writable_schema;
@@ -17,12 +16,6 @@ fn is_only(connection: &Connection, wanted: &str) -> Result<bool> {
     NAMES.into_iter().try_fold(true, |is_only, name| {
         Ok(is_only && connection.table_exists(Some("main"), name)? == (name == wanted))
     })
-}
-
-pub(in crate::engine) fn has_user_tables(connection: &Connection) -> Result<bool> {
-    let sql = "SELECT 1 FROM main.sqlite_schema \
-               WHERE type = 'table' AND name NOT GLOB 'sqlite_*' AND sql NOT IN (?1, ?2, ?3)";
-    connection.prepare(sql)?.exists([definition(PLAIN), definition(SPARE), locks::definition()])
 }
 
 /// Deletes all keys. Called when the user's tables are gone, because the writes that the keys

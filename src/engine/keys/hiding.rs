@@ -94,7 +94,7 @@ fn without_keys(sql: &str) -> Option<String> {
     let rest = &sql[first.text.as_ptr().addr() - sql.as_ptr().addr()..];
     let rows = format!(
         "NOT MATERIALIZED (SELECT *{ids} FROM main.sqlite_schema WHERE {})",
-        super::user_objects_sql()
+        crate::engine::user_objects::condition_sql()
     );
     let comma = if has_with { "," } else { "" };
     Some(format!("WITH sqlite_master AS {rows}, sqlite_schema AS {rows}{comma} {rest}"))

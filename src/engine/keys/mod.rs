@@ -58,17 +58,11 @@ pub(super) fn is_definition(sql: &str) -> bool {
 }
 
 /// A query for the names of the tables of keys.
-fn names_sql() -> String {
+pub(super) fn names_sql() -> String {
     format!(
         "SELECT name FROM main.sqlite_schema WHERE name IN ('{HIDDEN}', '{PLAIN}', '{SPARE}') \
          AND sql = 'CREATE TABLE ' || name || '{COLUMNS}'"
     )
-}
-
-/// An SQL condition that selects the user's rows of `sqlite_schema`, by excluding the tables of
-/// keys and locks.
-pub(crate) fn user_objects_sql() -> String {
-    format!("tbl_name NOT IN ({} UNION ALL {})", names_sql(), super::locks::stored_sql())
 }
 
 /// The tables of keys that a database has, in the order of [`NAMES`].

@@ -9,13 +9,14 @@
 
 use rusqlite::{Error, Result, ffi};
 
-use super::gathering::{forget_all, gather, has_user_tables, is_taken};
+use super::gathering::{forget_all, gather, is_taken};
 use super::{HIDDEN, PLAIN, SPARE, is_definition, tables};
 use crate::engine::run::authorizer::Authorizer;
 use crate::engine::run::statement_cache::CachingConnection;
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::scan::contains;
 use crate::engine::sql::table_names::{NameUse, renamed};
+use crate::engine::user_objects::has_user_tables;
 
 const NAME_NEEDED: &str = "table quorlite_keys already exists, and cannot be replaced with the \
     keys of this dump while one of your indexes, views, triggers or tables refers to it: drop that \

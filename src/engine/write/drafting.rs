@@ -26,13 +26,13 @@ use crate::common::os::fs::File;
 use crate::engine::cache::{PageSlots, WriteBackCache};
 use crate::engine::capture::{ChangeRecorder, Wanted};
 use crate::engine::files::mark::AppliedState;
-use crate::engine::keys::gathering::has_user_tables;
 use crate::engine::run::connection::{WriterSettings, writer_bytes};
 use crate::engine::run::effects::RequestEffects;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::run::meanwhile;
 use crate::engine::run::outcome::{Outcome, StatementResult};
+use crate::engine::user_objects::has_user_tables;
 use crate::replication::command::Stamp;
 
 /// Maximum number of requests that share a transaction in the draft.

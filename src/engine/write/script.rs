@@ -34,6 +34,7 @@ use crate::engine::sql::part::ScriptStatement;
 use crate::engine::sql::pragmas::{Pragma, PragmaPolicy};
 use crate::engine::sql::splitter::Statements;
 use crate::engine::sql::virtual_module::VirtualModule;
+use crate::engine::user_objects::has_user_tables;
 use crate::replication::command::{Stamp, Statement};
 
 /// The error for a script that ends inside its own transaction.
@@ -138,7 +139,7 @@ impl<'r> ScriptRun<'r> {
         if !std::mem::replace(&mut self.has_begun, true) {
             runner.begin().map_err(ExecError::Fault)?;
             // A load into an empty database resets the idempotency keys together with the data.
-            if !self.keeps_keys && !gathering::has_user_tables(connection).map_err(failed)? {
+            if !self.keeps_keys && !has_user_tables(connection).map_err(failed)? {
                 gathering::forget_all(connection).map_err(failed)?;
             }
         }

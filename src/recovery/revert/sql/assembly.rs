@@ -20,8 +20,8 @@ use super::unwritable::folded_columns;
 use crate::engine::compare::schema::{FileSchema, SchemaObject};
 use crate::engine::compare::{Counts, DiffError, Number};
 use crate::engine::export::dump::literal::literal_of;
-use crate::engine::keys;
 use crate::engine::sql::schema_sql::quote_name;
+use crate::engine::user_objects;
 
 /// Only a trigger can raise an error in SQL.
 const BEGINNING: &str = "\
@@ -52,7 +52,7 @@ impl RevertScript<'_> {
         let names = tables.iter().map(|table| &*table.lower).chain(self.new_ids.tables());
         let unmerged = if findings.later.may_merge() { "" } else { UNMERGED_COMMENT };
         writeln!(out, "{comment}{}{unmerged}\n{BEGINNING}", tables_comment(names))?;
-        let schema = format!("{SCHEMA} AND {}", keys::user_objects_sql());
+        let schema = format!("{SCHEMA} AND {}", user_objects::condition_sql());
         let seen =
             self.live.connection.query_row(&schema, [], |row| row.get_ref(0).map(literal_of))?;
         refuse_if(&format!("({schema}) IS NOT {seen}"), OUTDATED, out)?;
