@@ -32,7 +32,8 @@ fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
     let [http, raft] = free.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
     let with = |more: &[&str]| -> Vec<String> {
         let flags = ["-http-addr", &http, "-raft-addr", &raft, "-http-socket", &socket];
-        [&flags, &["-memory-max", "64M"][..], more, &[&data]]
+        // The budget includes the program's code, of which an unoptimised build has about 60 MB.
+        [&flags, &["-memory-max", "96M"][..], more, &[&data]]
             .concat()
             .into_iter()
             .map(From::from)
