@@ -17,8 +17,11 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Returns the value of a series. `series` includes the labels.
 fn metric(server: &Server, series: &str) -> Option<f64> {
-    let text = server.get("/metrics").text();
-    text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+    value_in(&server.get("/metrics").text(), series)
+}
+
+fn value_in(scrape: &str, series: &str) -> Option<f64> {
+    scrape.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
 fn with_backups() -> Server {
@@ -73,7 +76,8 @@ fn a_scrape_counts_the_problems_of_doctor_with_and_without_a_majority() {
     for server in [&first, &second] {
         agrees_on(server, "voter-missing");
         let series = "quorlite_member_problems{kind=\"unreachable\",member=\"3\"}";
-        assert_eq!(metric(server, series), Some(1.0));
+        let scrape = server.get("/metrics").text();
+        assert_eq!(value_in(&scrape, series), Some(1.0), "{scrape}");
     }
     second.signal(Signal::STOP);
     agrees_on(&first, "no-majority");
