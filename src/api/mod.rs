@@ -223,7 +223,8 @@ pub fn start(
     let (users, has_tls) = (Arc::clone(&all_users), settings.tls.is_some());
     let requests = guards::memory::pool(&limits);
     let (client, pool) = (Arc::clone(&remote), Arc::clone(&requests));
-    let (queue, thread) = queue::start(client, users, pool, queue, limits, apply_timeout, has_tls)?;
+    let (queue, thread) =
+        queue::start(client, users, pool, queue, limits, (apply_timeout, has_tls))?;
     let Settings { http_address, backups, secret, .. } = &settings;
     let peers = Peers::new(node.clone(), remote.clone(), http_address.clone(), settings.scheme());
     let peers = Arc::new(peers);

@@ -141,7 +141,7 @@ impl Replay {
             }
             Work::Read | Work::State(_) => self.machine.skip(id, Some(stamp)),
             Work::Batch(batch) => {
-                drop(self.sql.apply(&mut self.machine, &[Task { id, stamp, batch }])?)
+                drop(self.sql.apply(&mut self.machine, &[Task { id, stamp, batch }])?);
             }
             Work::Load { only_if_empty: true, .. } if !self.machine.is_empty()? => {
                 self.machine.skip(id, Some(stamp));

@@ -174,7 +174,7 @@ impl<'a> ImageRun<'a> {
     /// Proposes a row at `leader`, and returns whether it was acknowledged in time.
     fn insert(&mut self, leader: &Handle, row: i64) -> bool {
         let insert = format!("INSERT OR IGNORE INTO rows VALUES({row}, 1, '')");
-        let reply = propose(&leader, &json!([CREATE_TABLE, insert]).to_string());
+        let reply = propose(leader, &json!([CREATE_TABLE, insert]).to_string());
         self.pass(ELECTION / 2);
         matches!(reply.try_recv(), Ok(Ok(_)))
     }

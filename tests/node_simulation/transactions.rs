@@ -118,7 +118,7 @@ impl World {
         self.enter(request.at);
         let (node, random) = (&self.nodes[request.at], &mut self.transactions.random);
         let handle = &node.running.as_ref().expect("a kill ends its requests").parts.handle;
-        let polled = if node.paused_until > self.now { Ok(false) } else { request.poll(&handle) };
+        let polled = if node.paused_until > self.now { Ok(false) } else { request.poll(handle) };
         let vanishes = random.chance(if matches!(polled, Ok(false)) { 1 } else { 8 });
         match polled {
             Ok(false) if vanishes => client.fail(&no_answer()),

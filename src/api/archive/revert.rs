@@ -421,9 +421,8 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         let answer = node.loads().load_from(
             node.request(),
             &mut script,
-            Accept::FileOrText,
+            (Accept::FileOrText, None),
             wait_max,
-            None,
             &options,
         );
         let answer = answer.map_err(ApiError::from)?;

@@ -138,9 +138,8 @@ pub(in crate::api) fn load_state(
     let answer = call.node.loads().load_from(
         call.node.request(),
         &mut streams::from_fn(read),
-        Accept::File,
+        (Accept::File, sources.as_ref()),
         wait_max,
-        sources.as_ref(),
         &with_file_name(options.clone(), name),
     );
     remaining.iter().try_for_each(|(_, virtual_database)| source::check(virtual_database))?;

@@ -108,9 +108,8 @@ pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     match call.node.loads().load_from(
         call.node.request(),
         &mut new,
-        Accept::File,
+        (Accept::File, origin),
         wait_max,
-        origin,
         &options,
     ) {
         Ok(answer) => Ok(load::load_reply(call, &answer, started)),

@@ -111,9 +111,8 @@ fn load_dump(call: &mut RouteCall<'_, '_>, start: &[u8]) -> Result<Answer, ApiEr
     Ok(call.node.loads().load_from(
         call.node.request(),
         &mut file,
-        Accept::File,
+        (Accept::File, origin),
         wait_max,
-        origin,
         &upload_options(call),
     )?)
 }
@@ -257,9 +256,8 @@ fn transfer(
     let answer = call.node.loads().load_from(
         call.node.request(),
         &mut upload,
-        accept,
+        (accept, origin),
         wait_max,
-        origin,
         &options,
     );
     if lacks_break {

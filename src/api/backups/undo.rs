@@ -174,9 +174,8 @@ impl Restore {
         let loaded = match call.node.loads().load_from(
             call.node.request(),
             &mut previous.file,
-            Accept::File,
+            (Accept::File, None),
             wait_max,
-            None,
             options,
         ) {
             Err(LoadError::BadFile(reason) | LoadError::Upload(reason)) => Err(reason),

@@ -34,8 +34,7 @@ pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineRe
             (held, CursorEncoder::new(outlet, baton.as_deref(), wants_plain_rows));
         if let Some((mut session, steps)) = streamed {
             let result = session.finish_steps(
-                node.sessions(),
-                node.request(),
+                (node.sessions(), node.request()),
                 steps,
                 &mut request_state,
                 wait_max,

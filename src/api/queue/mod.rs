@@ -126,8 +126,7 @@ pub(super) fn start(
     requests: Arc<MemoryPool>,
     settings: QueueSettings,
     limits: Limits,
-    apply_timeout: Duration,
-    has_tls: bool,
+    (apply_timeout, has_tls): (Duration, bool),
 ) -> io::Result<(WriteQueue, QueueThread)> {
     let (sender, receiver) = bounded(settings.capacity.max(1));
     let shared = Arc::new(QueueState {

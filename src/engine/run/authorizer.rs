@@ -313,22 +313,18 @@ impl Authorizer {
         access: ConnectionMode,
         context: &AuthContext<'_>,
     ) -> Verdict {
-        match context.action {
-            AuthAction::Pragma { pragma_name, pragma_value } => {
-                let permit = self.authorize_pragma(access, context, pragma_name, pragma_value)?;
-                if permit == Allow
-                    && let Some(value) = pragma_value
-                {
-                    self.note_pragma(pragma_name, value);
-                }
-                Ok(permit)
-            }
-            _ => {
-                self.note_target(&context.action);
-                self.record_action(context)?;
-                self.authorize_action(access, context).map(|()| Allow)
-            }
+        let AuthAction::Pragma { pragma_name, pragma_value } = context.action else {
+            self.note_target(&context.action);
+            self.record_action(context)?;
+            return self.authorize_action(access, context).map(|()| Allow);
+        };
+        let permit = self.authorize_pragma(access, context, pragma_name, pragma_value)?;
+        if permit == Allow
+            && let Some(value) = pragma_value
+        {
+            self.note_pragma(pragma_name, value);
         }
+        Ok(permit)
     }
 
     fn note_pragma(&self, name: &str, value: &str) {

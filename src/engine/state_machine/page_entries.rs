@@ -156,14 +156,10 @@ impl StateMachine {
         let hold = |StepChanges { changes, step, change }: &mut StepChanges<'_>| {
             let (stored, undo) = (&mut self.stored, &mut self.undo);
             let prepared = drafter.take_prepared(*step).unwrap_or_default();
-            let held = match second_reader.take() {
-                Some(changes) => {
-                    stored.cache_step((changes, *step, prepared), *change, space, undo)
-                }
-                None => {
-                    let changes = changes.fill_buf().ok()?;
-                    stored.cache_step((changes, *step, prepared), *change, space, undo)
-                }
+            let held = if let Some(changes) = second_reader.take() {
+                stored.cache_step((changes, *step, prepared), *change, space, undo)
+            } else {
+                stored.cache_step((changes.fill_buf().ok()?, *step, prepared), *change, space, undo)
             }?;
             if held.has_new_schema {
                 self.readers.renew();

@@ -385,13 +385,11 @@ impl Drafter {
 
     /// Returns the draft, creating one from the current database if needed.
     pub(in crate::engine) fn open(&mut self, base: DraftBase<'_>) -> Result<&mut OpenDraft, Fault> {
-        match self.open {
-            Some(ref mut open) => Ok(open),
-            None => {
-                let open = self.take_open(base)?;
-                Ok(self.open.insert(open))
-            }
+        if let Some(ref mut open) = self.open {
+            return Ok(open);
         }
+        let open = self.take_open(base)?;
+        Ok(self.open.insert(open))
     }
 
     /// Like `open`, but the draft is discarded unless the caller puts it back.

@@ -153,7 +153,7 @@ impl<'r> ScriptRun<'r> {
                 self.raises_version = true;
             }
             ScriptStatement::SequenceTable => {
-                runner.as_trusted(create_sequence_table).map_err(failed)?
+                runner.as_trusted(create_sequence_table).map_err(failed)?;
             }
             ScriptStatement::KeyTable => {
                 let name = keys::tables(connection).map_err(failed)?.first().copied();

@@ -112,12 +112,11 @@ impl Loads {
         &self,
         request: &RequestContext,
         upload: &mut dyn Read,
-        accept: Accept,
+        (accept, origin): (Accept, Option<&Lineage>),
         wait_max: Duration,
-        origin: Option<&Lineage>,
         options: &UploadOptions,
     ) -> Result<Answer, LoadError> {
-        self.load_over(request, upload, accept, wait_max, (Replaces::Anything, origin), options)
+        self.load_over(request, upload, (accept, origin, Replaces::Anything), wait_max, options)
     }
 
     /// Loads a backup, which descends from `origin`, if this node leads and the database is empty.
@@ -132,9 +131,8 @@ impl Loads {
         let answer = self.load_over(
             request,
             copy,
-            Accept::File,
+            (Accept::File, Some(origin), Replaces::OnlyEmpty),
             wait_max,
-            (Replaces::OnlyEmpty, Some(origin)),
             &UploadOptions::default(),
         )?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
@@ -177,9 +175,8 @@ impl Loads {
         &self,
         request: &RequestContext,
         upload: &mut dyn Read,
-        accept: Accept,
+        (accept, origin, replaces): (Accept, Option<&Lineage>, Replaces),
         wait_max: Duration,
-        (replaces, origin): (Replaces, Option<&Lineage>),
         options: &UploadOptions,
     ) -> Result<Answer, LoadError> {
         let _permit = self.shared.request_gate.enter(request.admission());

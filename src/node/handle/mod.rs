@@ -157,8 +157,7 @@ impl Parts {
         let reads = Arc::new(Reads::new(
             &channels,
             &readers,
-            &transport,
-            tick,
+            (&transport, tick),
             &health,
             &leadership,
             &writes,
@@ -184,9 +183,8 @@ impl Parts {
             network: Arc::new(Network::new(&channels, &monitor, &transport, &raft)),
             status: Arc::new(StatusReports::new(
                 &channels,
-                &readers,
+                (&readers, writer_pragmas),
                 dir,
-                writer_pragmas,
                 &raft,
                 &database,
                 &backups,

@@ -50,8 +50,7 @@ impl Reads {
     pub(super) fn new(
         channels: &NodeChannels,
         readers: &Arc<Readers>,
-        transport: &Arc<LocalNode>,
-        tick: Duration,
+        (transport, tick): (&Arc<LocalNode>, Duration),
         health: &Arc<Health>,
         leadership: &Arc<Leadership>,
         writes: &Arc<Writes>,

@@ -167,7 +167,7 @@ impl Session {
         wait_max: Duration,
     ) -> Result<Vec<SessionStepResult>, SessionError> {
         self.enter(host, request, wait_max).map_err(SessionError::Read)?;
-        self.finish_steps(host, request, steps, request_state, wait_max, &mut None)
+        self.finish_steps((host, request), steps, request_state, wait_max, &mut None)
     }
 
     /// Acquires a request permit, which delays leadership transfers, and checks that this node
@@ -209,8 +209,7 @@ impl Session {
     /// the request arrived.
     pub(crate) fn finish_steps(
         &mut self,
-        host: &SessionHost,
-        request: &RequestContext,
+        (host, request): (&SessionHost, &RequestContext),
         steps: Vec<SessionStep>,
         request_state: &mut ClientRequestState,
         wait_max: Duration,

@@ -36,9 +36,8 @@ pub struct StatusReports {
 impl StatusReports {
     pub(super) fn new(
         channels: &NodeChannels,
-        readers: &Arc<Readers>,
+        (readers, writer_pragmas): (&Arc<Readers>, Pragmas),
         dir: &Path,
-        writer_pragmas: Pragmas,
         raft: &Arc<RaftStatus>,
         database: &Arc<LocalDatabase>,
         backups: &Arc<Backups>,

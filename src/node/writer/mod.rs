@@ -210,7 +210,7 @@ impl Writer {
                 reply.send(()).ok();
             }
             WriterMessage::Erase { archived, reply } => {
-                drop(reply.send(upkeep.erase(store, archived)))
+                drop(reply.send(upkeep.erase(store, archived)));
             }
             WriterMessage::GiveUp => store.saver_mut().give_up_waiting(),
             WriterMessage::Discard(file) => {

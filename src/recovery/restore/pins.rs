@@ -103,7 +103,7 @@ pub(crate) fn fetch_pin(
     }
     let mut fetched = None;
     for (source, record) in candidates {
-        match fetch_from(&source, pin, record, path, purpose, space, stop) {
+        match fetch_from(&source, (pin, record), path, purpose, space, stop) {
             Ok(backup) => {
                 fetched = Some(backup);
                 break;
@@ -131,7 +131,7 @@ pub(crate) fn verify_pins(
     let pins = StoredPin::in_listing(&*source.backend, &source.list())?;
     let (count, space) = (pins.len(), SpaceSource::default());
     for pin in pins {
-        fetch_from(&source, &pin.name, pin.record, &path, RestorePurpose::File, &space, &stop)?;
+        fetch_from(&source, (&pin.name, pin.record), &path, RestorePurpose::File, &space, &stop)?;
         fs::remove_file(&path).map_err(|error| ArchiveError::Local(error.to_string()))?;
     }
     Ok(count)
@@ -139,8 +139,7 @@ pub(crate) fn verify_pins(
 
 fn fetch_from(
     source: &OpenTarget,
-    pin: &PinName,
-    record: Option<PinRecord>,
+    (pin, record): (&PinName, Option<PinRecord>),
     path: &Path,
     purpose: RestorePurpose,
     space: &SpaceSource,
@@ -162,7 +161,7 @@ fn fetch_from(
     let stream = stream.ok_or_else(|| ArchiveError::Damaged(format!("{location} is missing")))?;
     let staged = durable::temporary_path(path);
     let bytes =
-        download_checked(stream, &staged, checksum, &identities, (purpose, None), space, stop)
+        download_checked((stream, checksum), &staged, &identities, (purpose, None), space, stop)
             .map_err(|unusable| unusable.at(&location))?;
     let taken_at = backup.as_ref().map(|backup| backup.taken_at);
     durable::rename(&staged, path).map_err(|error| ArchiveError::Local(error.to_string()))?;

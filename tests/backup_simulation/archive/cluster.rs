@@ -169,7 +169,7 @@ fn execute(node: &Handle, sql: &str) {
 fn load(node: &Handle, file: &Path, origin: &Lineage) {
     let (mut file, options) = (File::open(file).unwrap(), UploadOptions::default());
     node.loads()
-        .load_from(node.request(), &mut file, Accept::File, WAIT_MAX, Some(origin), &options)
+        .load_from(node.request(), &mut file, (Accept::File, Some(origin)), WAIT_MAX, &options)
         .unwrap();
 }
 

@@ -310,7 +310,7 @@ fn apply_raft_entry(store: &mut Store, Entry { id, kind, body }: &Entry) {
         store.change(|machine, _| machine.applied_state_mut().set_membership(&text));
     } else {
         store.change(|machine, _| {
-            machine.applied_state_mut().begin_leadership(*id, leadership_in(body))
+            machine.applied_state_mut().begin_leadership(*id, leadership_in(body));
         });
     }
     store.change(|machine, _| machine.skip(*id, None));

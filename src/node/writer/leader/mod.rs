@@ -278,7 +278,7 @@ impl Leader {
     ) {
         match error {
             _ if requests.iter().any(WriteRequest::is_killed) => {
-                self.roll_back_killed(store, requests)
+                self.roll_back_killed(store, requests);
             }
             Some(DraftError::Deposed) => self.refuse_all(requests, &ProposeError::NotLeader),
             Some(DraftError::Fault(fault)) if requests.len() == 1 => {

@@ -393,7 +393,7 @@ impl DiskSpace {
         match verdict {
             SpaceCheck::TrimUndo(bytes) => store.machine().undo_log().free_space(bytes),
             SpaceCheck::DiscardUndo => {
-                store.change(|machine, _| machine.undo_recorder_mut().stop())
+                store.change(|machine, _| machine.undo_recorder_mut().stop());
             }
             SpaceCheck::TooLarge if is_large => {
                 self.failed_space_check = true;
@@ -411,7 +411,7 @@ impl DiskSpace {
     pub(super) fn trim_oldest_undo(&self, store: &mut Store) {
         match SpaceUsage::for_write(store, &self.dir, 0) {
             SpaceUsage { undo: 0, .. } => {
-                store.change(|machine, _| machine.undo_recorder_mut().stop())
+                store.change(|machine, _| machine.undo_recorder_mut().stop());
             }
             SpaceUsage { temp: ..SMALL_BYTES, .. } => store.machine().undo_log().free_space(1),
             SpaceUsage { .. } => {}

@@ -101,9 +101,8 @@ pub(crate) fn download(
 
 /// Like [`download`], and then checks the database. Returns its size.
 pub(in crate::recovery::restore) fn download_checked(
-    stream: BoxedReader,
+    (stream, recorded): (BoxedReader, Option<RecordedChecksum>),
     path: &Path,
-    recorded: Option<RecordedChecksum>,
     identities: &Identities,
     (purpose, protected): (RestorePurpose, Option<&RestoredFile>),
     space: &SpaceSource,

@@ -329,7 +329,7 @@ impl BackupCandidates {
         let (stream, head) = keep_head(stream);
         let check = (self.purpose, protected.as_ref());
         let bytes =
-            download_checked(stream, path, checksum, &identities, check, &self.space, &self.stop)
+            download_checked((stream, checksum), path, &identities, check, &self.space, &self.stop)
                 .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })?;
         let settings = in_sidecar.or_else(|| self.own_settings(&os::lock(&head), &identities));
         let settings = settings.unwrap_or_default().with_source(protected.as_ref());

@@ -19,7 +19,7 @@ impl<'p> SchemaDrift<'p> {
         Self { preview, live }
     }
 
-    fn old(&self) -> &'p FileSchema {
+    fn before_mistake(&self) -> &'p FileSchema {
         &self.preview.new
     }
 
@@ -64,7 +64,8 @@ impl<'p> SchemaDrift<'p> {
         let key = then.key_towards(&then);
         let is_paired = !key.is_empty() && key == before.key_towards(&before);
         if is_paired
-            && !TableMigration::read([(self.old(), old), (self.wrong(), wrong)])?.may_rename()
+            && !TableMigration::read([(self.before_mistake(), old), (self.wrong(), wrong)])?
+                .may_rename()
         {
             return Ok(false);
         }
