@@ -218,17 +218,28 @@ impl Authorizer {
         lock(&self.denial).take()
     }
 
-    /// Reloads the schema summary if the schema has changed. Cached statements are then discarded,
+    /// Updates the schema summary if the schema has changed. Cached statements are then discarded,
     /// because they were authorized against the old schema.
     pub(in crate::engine) fn refresh_schema(&self, connection: &CachingConnection) -> Result<()> {
         self.as_trusted(|| {
-            let version = Some(schema::version(connection)?);
-            if lock(&self.schema).version != version {
-                *lock(&self.schema) = SchemaSummary::read(connection)?;
+            let version = schema::version(connection)?;
+            if self.schema_version() != Some(version) {
+                let old = lock(&self.schema).clone();
+                *lock(&self.schema) = old.updated(connection, version)?;
                 connection.forget_compiled();
             }
             Ok(())
         })
+    }
+
+    /// The version of the schema at the last `refresh_schema`.
+    pub(in crate::engine) fn schema_version(&self) -> Option<i32> {
+        lock(&self.schema).version()
+    }
+
+    /// See [`SchemaSummary::only_adds_to`].
+    pub(in crate::engine) fn schema_only_adds_to(&self, version: i32) -> bool {
+        lock(&self.schema).only_adds_to(version)
     }
 
     /// Makes SQLite reload the schema and reconnect the virtual tables, as a new connection does.

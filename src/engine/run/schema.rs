@@ -6,8 +6,13 @@
 //! direct write would corrupt. SQLite's defensive mode would prevent such writes, but it judges by
 //! name alone. It would therefore also lock the user's table `docs_content` next to
 //! `fts5(content='docs_content')`.
+//!
+//! A migration may create thousands of objects, so a summary follows a CREATE by reading only the
+//! new rows. SQLite appends those rows and raises the version by one, and no other statement does
+//! both. After any other change, the whole schema is read again.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use rusqlite::{Connection, Result};
 
@@ -22,13 +27,18 @@ use crate::engine::sql::scan;
 use crate::engine::sql::virtual_module::{RowStorage, ShadowTables, VirtualModule};
 
 const HAS_DEFERRED: &str = "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema
-                            WHERE type='table' AND instr(upper(sql), 'DEFERRED'))";
+                            WHERE rowid >= ?1 AND type='table' AND instr(upper(sql), 'DEFERRED'))";
 
 /// The facts about one version of the schema.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::engine) struct SchemaSummary {
-    /// `None` before the schema is read.
-    pub(super) version: Option<i32>,
+    /// The version that was last read completely, up to the current one. The schema has only gained
+    /// independent objects in between. `None` before the schema is read.
+    versions: Option<RangeInclusive<i32>>,
+    /// The id that the next row of `sqlite_schema` gets, if that is predictable.
+    next_row: Option<i64>,
+    /// How the names of each virtual table's shadow tables begin, in lower case.
+    shadow_prefixes: Vec<String>,
     pub(super) has_virtual_tables: bool,
     pub(super) has_like_in_index: bool,
     /// Whether a foreign key may be checked only at the commit.
@@ -45,19 +55,17 @@ impl SchemaSummary {
         let sql = "SELECT name, coalesce(sql, '') FROM main.sqlite_schema WHERE type='table'
                    AND EXISTS(SELECT 1 FROM main.sqlite_schema WHERE type='table' AND rootpage=0)";
         let mut statement = connection.prepare(sql)?;
-        let text = |row: &rusqlite::Row<'_>, at: usize| -> Result<String> {
-            Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
-        };
         let tables = statement.query_map([], |row| Ok((text(row, 0)?, text(row, 1)?)))?;
         let tables: Vec<(String, String)> = tables.collect::<Result<_>>()?;
         let built_in = ShadowTables::from_schema(tables.iter().map(|(name, sql)| (name, sql)));
-        let extension_prefixes: Vec<String> = tables
-            .iter()
-            .filter(|(_, sql)| scan::is_virtual_table(sql))
+        let virtual_tables = tables.iter().filter(|(_, sql)| scan::is_virtual_table(sql));
+        let prefix = |(name, _): &(String, String)| name.to_ascii_lowercase() + "_";
+        let extension_prefixes: Vec<String> = virtual_tables
+            .clone()
             .filter(|(_, sql)| {
                 VirtualModule::parse(sql).is_some_and(|vtab| vtab.storage() == RowStorage::Unknown)
             })
-            .map(|(name, _)| name.to_ascii_lowercase() + "_")
+            .map(prefix)
             .collect();
         let mut shadows = BTreeSet::new();
         for (name, _) in &tables {
@@ -67,14 +75,68 @@ impl SchemaSummary {
                 shadows.insert(lower);
             }
         }
-        Ok(Self {
-            version: Some(version(connection)?),
+        let version = version(connection)?;
+        Self {
+            versions: Some(version..=version),
             has_virtual_tables: !tables.is_empty(),
-            has_like_in_index: has_like_in_index(connection)?,
-            has_deferred_keys: connection.query_row(HAS_DEFERRED, [], |row| row.get(0))?,
-            key_tables: keys::tables(connection)?,
+            shadow_prefixes: virtual_tables.map(prefix).collect(),
             shadows,
-        })
+            ..Self::default()
+        }
+        .with_rows(connection, i64::MIN)
+    }
+
+    /// Returns the summary of the connection's schema, which now has this `version`.
+    pub(super) fn updated(self, connection: &Connection, version: i32) -> Result<Self> {
+        if let (Some(versions), Some(first_row)) = (&self.versions, self.next_row)
+            && versions.end().checked_add(1) == Some(version)
+            && self.has_gained_independent(connection, first_row)?
+        {
+            let versions = Some(*versions.start()..=version);
+            return Self { versions, ..self }.with_rows(connection, first_row);
+        }
+        Self::read(connection)
+    }
+
+    /// Whether there are rows from `first_row` on, and none of them involves a virtual table or the
+    /// query planner's statistics. SQLite then holds the same schema as if it had loaded all rows.
+    fn has_gained_independent(&self, connection: &Connection, first_row: i64) -> Result<bool> {
+        let sql = "SELECT name, tbl_name, type = 'table' AND rootpage = 0 \
+                   FROM main.sqlite_schema WHERE rowid >= ?1";
+        let mut statement = connection.prepare(sql)?;
+        let (mut rows, mut has_rows) = (statement.query([first_row])?, false);
+        while let Some(row) = rows.next()? {
+            let (name, table) = (text(row, 0)?, text(row, 1)?.to_ascii_lowercase());
+            if row.get::<_, bool>(2)?
+                || self.shadow_prefixes.iter().any(|prefix| table.starts_with(prefix))
+                || may_have_statistics(connection, &name, &table)?
+            {
+                return Ok(false);
+            }
+            has_rows = true;
+        }
+        Ok(has_rows)
+    }
+
+    /// Adds the facts that do not concern virtual tables, for the rows from `first_row` on.
+    fn with_rows(mut self, connection: &Connection, first_row: i64) -> Result<Self> {
+        self.has_like_in_index |= has_like_in_index(connection, first_row)?;
+        self.has_deferred_keys |=
+            connection.query_row(HAS_DEFERRED, [first_row], |row| row.get::<_, bool>(0))?;
+        self.key_tables = keys::tables(connection)?;
+        let last_row = "SELECT ifnull(max(rowid), 0) FROM main.sqlite_schema";
+        self.next_row =
+            connection.query_row(last_row, [], |row| row.get::<_, i64>(0))?.checked_add(1);
+        Ok(self)
+    }
+
+    pub(super) fn version(&self) -> Option<i32> {
+        self.versions.as_ref().map(|versions| *versions.end())
+    }
+
+    /// Whether the schema has at most gained independent objects since it had this `version`.
+    pub(super) fn only_adds_to(&self, version: i32) -> bool {
+        self.versions.as_ref().is_some_and(|versions| versions.contains(&version))
     }
 
     pub(in crate::engine) fn has_shadow(&self, table: &str) -> bool {
@@ -94,13 +156,28 @@ pub(in crate::engine) fn is_empty(connection: &Connection) -> Result<bool> {
     connection.query_row(keys::IS_EMPTY, [], |row| row.get(0))
 }
 
-fn has_like_in_index(connection: &Connection) -> Result<bool> {
-    let sql = "SELECT sql FROM main.sqlite_schema WHERE type='index' AND instr(upper(sql), 'LIKE')";
+fn text(row: &rusqlite::Row<'_>, at: usize) -> Result<String> {
+    Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
+}
+
+/// Whether ANALYZE has stored a row about a new object or its table. ALTER TABLE leaves such rows
+/// under the old name. A table of statistics that cannot be read counts as having one.
+fn may_have_statistics(connection: &Connection, name: &str, table: &str) -> Result<bool> {
+    let sql = "SELECT 1 FROM main.sqlite_stat1 \
+               WHERE idx = ?1 COLLATE NOCASE OR tbl = ?2 COLLATE NOCASE";
+    let find = || connection.prepare(sql)?.exists([name, table]);
+    Ok(connection.table_exists(Some("main"), "sqlite_stat1")? && find() != Ok(false))
+}
+
+fn has_like_in_index(connection: &Connection, first_row: i64) -> Result<bool> {
+    let sql = "SELECT sql FROM main.sqlite_schema \
+               WHERE rowid >= ?1 AND type='index' AND instr(upper(sql), 'LIKE')";
     let has_like = |row: &rusqlite::Row<'_>| {
         let sql = String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?);
         Ok(Tokens::of(&sql).any(|token| token.is_word("LIKE")))
     };
-    connection.prepare(sql)?.query_map([], has_like)?.try_fold(false, |any, like| Ok(any || like?))
+    let mut statement = connection.prepare(sql)?;
+    statement.query_map([first_row], has_like)?.try_fold(false, |any, like| Ok(any || like?))
 }
 
 /// Whether SQLite regards the table as a shadow table. SQLite consults the module of the virtual
@@ -159,5 +236,47 @@ impl SchemaSize {
             return Err(LargeSchema { bytes: self.bytes, bytes_max });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_reads_the_whole_schema_unless_independent_objects_were_added() {
+        let connection = Connection::open_in_memory().unwrap();
+        let mut summary = SchemaSummary::read(&connection).unwrap();
+        for (sql, is_added) in [
+            ("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a UNIQUE)", true),
+            ("CREATE INDEX i ON t(a) WHERE a LIKE 'x'", true),
+            ("CREATE TABLE child(t REFERENCES t DEFERRABLE INITIALLY DEFERRED)", true),
+            ("CREATE VIEW v AS SELECT 1", true),
+            ("CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END", true),
+            ("DROP INDEX i", false),
+            ("DROP TABLE child; CREATE TABLE b(a); CREATE TABLE c(a); CREATE TABLE d(a)", false),
+            ("ALTER TABLE b ADD t REFERENCES t DEFERRABLE INITIALLY DEFERRED", false),
+            ("VACUUM", false),
+            (keys::definition(keys::PLAIN).as_str(), true),
+            ("CREATE VIRTUAL TABLE pages USING dbstat", false),
+            ("CREATE VIRTUAL TABLE Docs USING fts3", false),
+            ("CREATE TABLE DOCS_stat(id INTEGER PRIMARY KEY, value BLOB)", false),
+            ("INSERT INTO t(a) VALUES(1); ANALYZE; DROP VIEW v", false),
+            ("CREATE TABLE e(a)", true),
+            ("CREATE INDEX j ON T(a, id)", false),
+            ("ALTER TABLE t RENAME TO old", false),
+            ("CREATE TABLE T(a)", false),
+        ] {
+            let before = summary.version().unwrap();
+            connection.execute_batch(sql).unwrap();
+            summary = summary.updated(&connection, version(&connection).unwrap()).unwrap();
+            assert_eq!(summary.only_adds_to(before), is_added, "{sql}");
+            let facts = |of: SchemaSummary| {
+                let flags = [of.has_virtual_tables, of.has_like_in_index, of.has_deferred_keys];
+                (of.version(), of.next_row, flags, of.key_tables, of.shadows)
+            };
+            let read = SchemaSummary::read(&connection).unwrap();
+            assert_eq!(facts(summary.clone()), facts(read), "{sql}");
+        }
     }
 }

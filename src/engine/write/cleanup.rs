@@ -1,7 +1,8 @@
 //! Restores the write connection after a request, so that the next request finds no trace of it.
 //!
-//! Most requests leave nothing behind. After a schema change, the schema is loaded again. After a
-//! temporary object or a setting that cannot be undone, the connection is replaced.
+//! Most requests leave nothing behind. After a schema change other than a plain CREATE, the schema
+//! is loaded again. After a temporary object or a setting that cannot be undone, the connection is
+//! replaced.
 
 use super::destination::WriteDestination;
 use super::runner::StatementRunner;
@@ -9,7 +10,7 @@ use crate::engine::keys;
 use crate::engine::run::connection::{WriteConnection, WriterSettings};
 use crate::engine::run::fault::Fault;
 use crate::engine::run::instruction_limit::Interrupter;
-use crate::engine::run::schema::{self, SchemaSize};
+use crate::engine::run::schema::SchemaSize;
 
 /// Undoes what requests leave on the write connection, and refuses a schema that grows too large.
 pub(super) struct ConnectionCleanup {
@@ -73,18 +74,56 @@ impl ConnectionCleanup {
     }
 
     /// Reloads a changed schema, because the connection that changed a schema would otherwise plan
-    /// queries differently from a connection that loads it.
+    /// queries differently from a connection that loads it. Most CREATE statements leave no such
+    /// difference, and a reload after each would dominate the time of a migration.
     fn load_new_schema(&mut self, writer: &WriteConnection) -> rusqlite::Result<()> {
         let WriteConnection { connection, authorizer, .. } = writer;
-        let version = Some(authorizer.as_trusted(|| schema::version(connection))?);
-        if std::mem::replace(&mut self.schema_version, version) != version {
-            authorizer.forget_schema(connection)?;
+        authorizer.refresh_schema(connection)?;
+        let before = std::mem::replace(&mut self.schema_version, authorizer.schema_version());
+        if before.is_some_and(|before| authorizer.schema_only_adds_to(before)) {
+            return Ok(());
         }
-        authorizer.refresh_schema(connection)
+        authorizer.forget_schema(connection)?;
+        // Load it now, so that the work does not count against the limits of the next request.
+        authorizer
+            .as_trusted(|| connection.execute_batch("SELECT 1 FROM main.sqlite_schema LIMIT 0"))
     }
 }
 
 fn measure_schema(writer: &WriteConnection) -> Result<SchemaSize, Fault> {
     let measured = writer.authorizer.as_trusted(|| SchemaSize::measure(&writer.connection));
     measured.map_err(|error| Fault::from_sqlite(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::write::apply::{Applier, Task};
+    use crate::engine::write::runner::has_failed;
+    use crate::replication::command::{Batch, Stamp, Statement};
+    use crate::replication::raft::EntryId;
+
+    /// Runs a request, and returns the thousands of instructions that it and its cleanup took.
+    fn cost(applier: &mut Applier, sql: &str) -> u64 {
+        let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
+        let task = Task { id: EntryId::default(), stamp: Stamp::default(), batch: &batch };
+        let before = applier.writer().meter.periods();
+        assert!(!has_failed(&applier.apply(&[task]).unwrap()[0].outcomes[0]), "{sql}");
+        applier.writer().meter.periods() - before
+    }
+
+    #[test]
+    fn a_create_reads_no_more_of_a_large_schema_than_sqlite_does() {
+        let (settings, interrupter) = (WriterSettings::default(), Interrupter::default());
+        let mut applier = Applier::at(WriteDestination::Memory, settings, interrupter).unwrap();
+        let tables: String = (0..1000).map(|n| format!("CREATE TABLE t{n}(a);")).collect();
+        cost(&mut applier, &format!("{tables} CREATE VIRTUAL TABLE docs USING fts5(a); ANALYZE"));
+        let table = cost(&mut applier, "CREATE TABLE new(a)");
+        let index = cost(&mut applier, "CREATE INDEX new_a ON new(a)");
+        let before = applier.writer().meter.periods();
+        let sql = "CREATE TABLE direct(a); CREATE INDEX direct_a ON direct(a)";
+        applier.as_trusted(|connection| connection.execute_batch(sql)).unwrap();
+        let direct = applier.writer().meter.periods() - before;
+        assert!(table + index <= direct + 1, "{table} + {index}, and SQLite needs {direct}");
+    }
 }
