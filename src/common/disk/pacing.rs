@@ -138,8 +138,8 @@ pub(crate) fn write_in_chunks(file: &File) -> io::Result<Duration> {
 }
 
 /// Sends a growing file to a slow device in bursts, because the kernel would write back hundreds of
-/// megabytes in one go. On a fast device it does nothing, because a temporary file may never have
-/// to reach the disk.
+/// megabytes in one go. On a fast device it does nothing by default, because a temporary file may
+/// never have to reach the disk.
 #[derive(Debug, Default)]
 pub(crate) struct WriteBehind {
     /// The offset up to which the file has been sent to the device.
@@ -147,24 +147,41 @@ pub(crate) struct WriteBehind {
     /// How many more quick chunks are needed to conclude that the device is fast. Used only by a
     /// process that has no log whose syncs could show the device's speed.
     probes_left: u8,
+    /// Whether the file is synced once it is complete.
+    will_sync: bool,
 }
 
 impl WriteBehind {
     /// Creates a `WriteBehind` that measures the device itself. It is for a process without a log,
     /// which may share its device with a node.
     pub(crate) fn measuring() -> Self {
-        Self { sent: 0, probes_left: QUICK_CHUNKS }
+        Self { probes_left: QUICK_CHUNKS, ..Self::default() }
+    }
+
+    /// Creates a `WriteBehind` for a file that is synced once it is complete. A fast device then
+    /// writes while the rest is being produced, so that the sync has little left to wait for.
+    pub(crate) fn before_sync() -> Self {
+        Self { will_sync: true, ..Self::default() }
+    }
+
+    fn is_pacing(&self) -> bool {
+        is_slow() || self.probes_left > 0
     }
 
     /// Sends the data appended since the last call, in whole chunks.
     pub(crate) fn catch_up(&mut self, file: &File) -> io::Result<()> {
-        while (is_slow() || self.probes_left > 0)
+        while (self.will_sync || self.is_pacing())
             && self.sent + APPENDED_CHUNK_BYTES <= file.metadata()?.len()
         {
-            let took = write_out(file, self.sent..self.sent + APPENDED_CHUNK_BYTES)?;
-            if self.probes_left > 0 {
-                self.probes_left =
-                    if took < QUICK_CHUNK { self.probes_left - 1 } else { QUICK_CHUNKS };
+            let chunk = self.sent..self.sent + APPENDED_CHUNK_BYTES;
+            if self.is_pacing() {
+                let took = write_out(file, chunk)?;
+                if self.probes_left > 0 {
+                    self.probes_left =
+                        if took < QUICK_CHUNK { self.probes_left - 1 } else { QUICK_CHUNKS };
+                }
+            } else {
+                os::start_write_out(file, chunk)?;
             }
             self.sent += APPENDED_CHUNK_BYTES;
         }
@@ -198,6 +215,17 @@ mod tests {
         };
         assert!(is_slow(&[(100, 10)]) && is_slow(&[(100, 10), (0, 0)]));
         assert!(!is_slow(&[(100, 0), (100, 50), (100, 50)]) && !is_slow(&[(2 << 20, 50)]));
+    }
+
+    #[test]
+    fn a_fast_device_gets_only_the_whole_chunks_of_a_file_that_will_be_synced() {
+        let file = File::from(tempfile::tempfile().unwrap());
+        file.set_len(2 * APPENDED_CHUNK_BYTES + 1).unwrap();
+        let sent = [WriteBehind::default(), WriteBehind::before_sync()].map(|mut behind| {
+            behind.catch_up(&file).unwrap();
+            behind.sent
+        });
+        assert_eq!(sent, [0, 2 * APPENDED_CHUNK_BYTES]);
     }
 
     #[test]

@@ -106,16 +106,28 @@ pub(crate) fn allocate(file: &File, range: Range<u64>) -> io::Result<bool> {
 /// does not make the data durable. After an error the kernel may have dropped the pages, and a
 /// later sync does not report the error again.
 pub(crate) fn write_out(file: &File, range: Range<u64>) -> io::Result<()> {
+    send_range(file, range, true)
+}
+
+/// Like [`write_out`], but does not wait for the device. The next sync therefore reports a write
+/// that fails.
+pub(crate) fn start_write_out(file: &File, range: Range<u64>) -> io::Result<()> {
+    send_range(file, range, false)
+}
+
+fn send_range(file: &File, range: Range<u64>, waits: bool) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
-        let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        let wait = if waits { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
+        let flags = libc::SYNC_FILE_RANGE_WRITE | wait;
         let (start, length) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
         #[expect(unsafe_code, reason = "rustix has no wrapper (sync_file_range(2))")]
         // SAFETY: the call takes only numbers, and the file is open.
-        if file.sync_with(|_| unsafe { libc::sync_file_range(descriptor, start, length, flags) })
-            != 0
-        {
+        let send = |_: &_| unsafe { libc::sync_file_range(descriptor, start, length, flags) };
+        // Only a call that has waited shows that the disk makes progress.
+        let status = if waits { file.sync_with(send) } else { file.call(send) };
+        if status != 0 {
             let error = io::Error::last_os_error();
             let is_unsupported = matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM));
             return if is_unsupported { Ok(()) } else { Err(error) };

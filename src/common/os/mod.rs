@@ -37,7 +37,8 @@ pub use disk_space::SpaceSource;
 pub(crate) use disk_space::{SpaceManager, SpaceNeed, device_of, unnamed_bytes};
 pub(crate) use files::{
     FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, file_clock_nanoseconds, is_locked,
-    is_write_locked, lock_first, lock_shared, lock_whole, margin, parent_dir, unlock, write_out,
+    is_write_locked, lock_first, lock_shared, lock_whole, margin, parent_dir, start_write_out,
+    unlock, write_out,
 };
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use guest::Guest;

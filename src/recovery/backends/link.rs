@@ -10,7 +10,7 @@
 //! The rate limit applies to the combined bytes of all uploaded files in any one second. Headers
 //! and downloads do not count. An external command gets its input at that rate, but may buffer it.
 
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,9 @@ use crate::common::disk::pacing::{APPENDED_CHUNK_BYTES, WriteBehind};
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
+
+/// The size of a write to a file. With the 8 KiB of `io::copy`, the kernel needs much more time.
+const WRITE_BYTES: usize = 64 << 10;
 
 /// A rate-limited stream is sent in at least this many steps per second. More steps would produce
 /// tiny packets.
@@ -108,8 +111,9 @@ impl Link {
         PacedReader { source, link: self, stop }
     }
 
-    /// Copies `source` to `file` within the rate limit. With a limit, each step is synced, because
-    /// the page cache would otherwise send everything to a network disk in one burst.
+    /// Copies `source` to `file` within the rate limit, for a caller that then syncs the file. With
+    /// a limit, each step is synced, because the page cache would otherwise send everything to a
+    /// network disk in one burst.
     pub(super) fn write_file(
         &self,
         source: &mut dyn Read,
@@ -117,9 +121,12 @@ impl Link {
         stop: &Stop,
     ) -> io::Result<()> {
         let Some(rate) = self.max_rate else {
-            let mut behind = WriteBehind::default();
-            while io::copy(&mut source.take(APPENDED_CHUNK_BYTES), file)? == APPENDED_CHUNK_BYTES {
+            let mut behind = WriteBehind::before_sync();
+            let mut chunks =
+                BufReader::with_capacity(WRITE_BYTES, source.take(APPENDED_CHUNK_BYTES));
+            while io::copy(&mut chunks, file)? == APPENDED_CHUNK_BYTES {
                 behind.catch_up(file)?;
+                chunks.get_mut().set_limit(APPENDED_CHUNK_BYTES);
             }
             return Ok(());
         };
@@ -184,6 +191,26 @@ fn reserve_slot(next_step: &mut Option<Instant>, now: Instant, bytes: u64, rate:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_written_whole_and_in_large_pieces() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, chunk) =
+            (dir.path().join("file"), usize::try_from(APPENDED_CHUNK_BYTES).unwrap());
+        for length in [0, 1, chunk, 2 * chunk + 1] {
+            let content = Vec::from_iter((0..=250_u8).cycle().take(length));
+            let (mut rest, mut reads) = (&content[..], 0);
+            let mut source = crate::common::util::streams::from_fn(|buffer| {
+                reads += 1;
+                rest.read(buffer)
+            });
+            let mut file = File::create(&path).unwrap();
+            Link::default().write_file(&mut source, &mut file, &Stop::default()).unwrap();
+            drop(source);
+            assert!(os::fs::read(&path).unwrap() == content, "{length}");
+            assert!(reads <= length / WRITE_BYTES + 2, "{reads} reads for {length} bytes");
+        }
+    }
 
     #[test]
     fn no_second_exceeds_the_limit_even_after_a_pause() {
