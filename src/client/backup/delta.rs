@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use jiff::Timestamp;
 
 use super::destination::FileDestination;
-use super::download::{self, BUFFER_BYTES, ChunkSink, DownloadError, Downloaded, START_BYTES};
+use super::download::{BUFFER_BYTES, ChunkSink, DownloadError, Downloaded, START_BYTES};
 use super::retention::BackupDir;
 use super::source::BackupSpec;
 use crate::client::connection::{OpenedBody, ServerResponse};
@@ -124,7 +124,7 @@ impl DeltaBase {
         let progress = terminal.progress("copying", Some(bytes));
         let (mut buffer, mut start) = (vec![0; BUFFER_BYTES], Vec::new());
         let sha256 = loop {
-            let count = download::fill(&mut new, &mut buffer).map_err(to_download_error)?;
+            let count = streams::fill(&mut new, &mut buffer).map_err(to_download_error)?;
             start.extend_from_slice(&buffer[..count.min(START_BYTES - start.len())]);
             write(&buffer[..count]).map_err(DownloadError::Failed)?;
             progress.add(count as u64);

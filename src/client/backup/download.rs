@@ -5,7 +5,7 @@
 //! bytes, the last bytes of a dump, and the length in the database header. The contents are not
 //! verified here; `run` does that for a backup to a file.
 
-use std::io::{self, Read, Write as _};
+use std::io::{Read, Write as _};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -120,7 +120,7 @@ pub(super) fn copy_stream(
     let mut bytes = 0;
     let (mut start, mut end) = (Vec::new(), Vec::new());
     loop {
-        let count = fill(&mut reader, &mut buffer)
+        let count = streams::fill(&mut reader, &mut buffer)
             .map_err(|error| DownloadError::Truncated(bytes, error.to_string()))?;
         let chunk = &buffer[..count];
         if bytes == 0 {
@@ -162,17 +162,6 @@ pub(super) fn copy_stream(
             "the backup is not what the server announced: its SHA-256 is {actual}, not {announced}"
         )),
     }
-}
-
-/// Reads until the buffer is full or the input ends, and returns the number of bytes read.
-pub(super) fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut filled = 0;
-    while filled < buffer.len()
-        && let count @ 1.. = streams::read(reader, &mut buffer[filled..])?
-    {
-        filled += count;
-    }
-    Ok(filled)
 }
 
 /// Extracts `sha-256=:BASE64:`, or the older `SHA-256=BASE64`, from a header.

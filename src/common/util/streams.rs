@@ -12,6 +12,17 @@ pub(crate) fn read(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize
     }
 }
 
+/// Reads until the buffer is full or the input ends, and returns the number of bytes read.
+pub(crate) fn fill(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len()
+        && let count @ 1.. = read(source, &mut buffer[filled..])?
+    {
+        filled += count;
+    }
+    Ok(filled)
+}
+
 /// Reads to the end of `source`, but at most `bytes_max` bytes.
 pub(crate) fn read_prefix(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();

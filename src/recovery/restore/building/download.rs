@@ -12,9 +12,10 @@ use super::checksum::RecordedChecksum;
 use super::protected_file::RestoredFile;
 use super::purpose::RestorePurpose;
 use crate::common::disk::durable;
+use crate::common::disk::pacing::WriteBehind;
 use crate::common::encrypt::{DecryptionError, Identities};
-use crate::common::os::SpaceSource;
 use crate::common::os::fs::File;
+use crate::common::os::{BackgroundQueue, SpaceSource};
 use crate::common::stats::Stat;
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
@@ -28,8 +29,8 @@ use crate::replication::storage::checked_file::CheckedFile;
 /// Bytes that stay free on the disk while the backup is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// Size of the buffer through which the unpacked database is written.
-const COPY_BYTES: usize = 256 << 10;
+/// Size of each of the two buffers through which the unpacked database is written.
+const COPY_BYTES: usize = 128 << 10;
 
 /// The reason why a backup cannot be restored.
 #[derive(Debug, thiserror::Error)]
@@ -119,7 +120,24 @@ pub(in crate::recovery::restore) fn download_checked(
     Ok(file.length())
 }
 
-/// Decompresses a backup into `path` and syncs it. Fails unless it is a SQLite database.
+/// The file into which a backup is unpacked, with the next bytes for it.
+struct UnpackedFile {
+    checked: CheckedFile,
+    plain: File,
+    behind: WriteBehind,
+    chunk: Vec<u8>,
+}
+
+impl UnpackedFile {
+    fn append_chunk(mut self) -> io::Result<Self> {
+        self.checked.write_all(&self.chunk)?;
+        self.behind.catch_up(&self.plain)?;
+        Ok(self)
+    }
+}
+
+/// Decompresses a backup into `path` and syncs it. Fails unless it is a SQLite database. Another
+/// thread writes each chunk while this one decompresses the next.
 fn unpack(
     packed: impl Read,
     path: &Path,
@@ -138,13 +156,24 @@ fn unpack(
     }
     // This may become the user's file, so the umask decides its mode.
     let plain = File::create(path).map_err(failed)?;
-    let mut file = CheckedFile::rewrite(path).map_err(|error| local(error.to_string()))?;
-    let mut buffer = vec![0; COPY_BYTES];
-    while let count @ 1.. = streams::read(&mut upload, &mut buffer).map_err(LoadError::from)? {
-        file.write_all(&buffer[..count]).map_err(failed)?;
+    let checked = CheckedFile::rewrite(path).map_err(|error| local(error.to_string()))?;
+    let file =
+        UnpackedFile { checked, plain, behind: WriteBehind::before_sync(), chunk: Vec::new() };
+    let (mut writer, mut chunk, mut is_at_end) = (BackgroundQueue::default(), Vec::new(), false);
+    let mut writing = writer.start("unpack", move || io::Result::Ok(file));
+    while !is_at_end {
+        chunk.resize(COPY_BYTES, 0);
+        let count = streams::fill(&mut upload, &mut chunk);
+        // A failure of the local disk comes first, so that no older backup is tried in vain.
+        let mut file = writing.wait().map_err(failed)?;
+        chunk.truncate(count.map_err(LoadError::from)?);
+        is_at_end = chunk.len() < COPY_BYTES;
+        std::mem::swap(&mut chunk, &mut file.chunk);
+        writing = writer.start("unpack", move || file.append_chunk());
     }
-    durable::sync(&plain, path).map_err(|error| local(error.to_string()))?;
-    Ok(file)
+    let file = writing.wait().map_err(failed)?;
+    durable::sync(&file.plain, path).map_err(|error| local(error.to_string()))?;
+    Ok(file.checked)
 }
 
 impl From<DecryptionError> for UnusableBackup {
@@ -171,5 +200,38 @@ impl From<LoadError> for UnusableBackup {
             _ => UnusableCause::Content,
         };
         Self { reason: error.to_string(), cause }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::os::fs;
+    use crate::engine::export::compress::compress;
+
+    const PAGE_BYTES: usize = 4096;
+
+    /// A header in WAL mode, followed by bytes that differ from chunk to chunk.
+    fn database(length: usize) -> Vec<u8> {
+        let mut header = b"SQLite format 3\0\x10\0\x02\x02\0\x40\x20\x20".to_vec();
+        header.resize(100, 0);
+        header[28..32].copy_from_slice(&u32::try_from(length / PAGE_BYTES).unwrap().to_be_bytes());
+        // The schema format and the text encoding.
+        (header[47], header[59]) = (4, 1);
+        header.into_iter().chain((0..=250).cycle()).take(length).collect()
+    }
+
+    #[test]
+    fn all_chunks_are_written_in_order_and_a_damaged_end_is_noticed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, space) = (dir.path().join("copy"), SpaceSource::default());
+        for length in [PAGE_BYTES, COPY_BYTES, 9 * COPY_BYTES + PAGE_BYTES] {
+            let (content, mut packed) = (database(length), Vec::new());
+            compress(io::Cursor::new(content.clone())).unwrap().read_to_end(&mut packed).unwrap();
+            unpack(&packed[..], &path, &space).unwrap().verify().unwrap();
+            assert!(fs::read(&path).unwrap() == content, "{length}");
+            let error = unpack(&packed[..packed.len() - 1], &path, &space).unwrap_err();
+            assert_eq!(error.cause, UnusableCause::Content, "{length}: {error}");
+        }
     }
 }
