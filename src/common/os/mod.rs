@@ -47,7 +47,7 @@ pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_mem
 pub(crate) use memory::{limit_arenas_for, release_unused_stack, reuse_blocks_up_to};
 pub(crate) use mounts::{MountTable, is_unmounted};
 pub(crate) use openers::{FileOpener, has_other_opener, visible_openers};
-pub(crate) use parallel::for_each_parallel;
+pub(crate) use parallel::{for_each_parallel, join};
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec, notify_supervisor};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};

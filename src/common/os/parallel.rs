@@ -2,9 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread::{self, Builder};
+use std::time::Duration;
+
+/// Runs `here` on this thread and `helper` on a thread called `name`, and returns both results. If
+/// no thread can be started, or in a single-threaded simulation, `helper` runs after `here`.
+pub(crate) fn join<A, B: Send>(
+    name: &str,
+    here: impl FnOnce() -> A,
+    helper: impl Fn() -> B + Sync,
+) -> (A, B) {
+    thread::scope(|scope| {
+        let spawn = || Builder::new().name(name.to_owned()).spawn_scoped(scope, &helper).ok();
+        let running = if super::patience(Duration::MAX).is_zero() { None } else { spawn() };
+        let first = here();
+        match running {
+            Some(running) => (first, running.join().unwrap_or_else(|panic| resume_unwind(panic))),
+            None => (first, helper()),
+        }
+    })
+}
 
 /// Calls `work` for all `items` on up to `threads` threads. The calling thread passes each result to
 /// `consume`, in the order of the items. An error of `consume` skips the items that have not begun.
@@ -38,4 +58,17 @@ pub(crate) fn for_each_parallel<I: Sync, R: Send, E: From<io::Error>>(
         }
         Ok(())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joined_jobs_run_at_the_same_time() {
+        let (sender, receiver) = crossbeam_channel::bounded(0);
+        let here = || receiver.recv_timeout(Duration::from_mins(3));
+        let helper = || sender.send_timeout(7, Duration::from_mins(3)).is_ok();
+        assert_eq!(join("test", here, helper), (Ok(7), true));
+    }
 }

@@ -35,7 +35,6 @@ pub(super) mod writable;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 
 use foldhash::quality::RandomState;
 
@@ -45,6 +44,7 @@ use self::records::{RecordDigest, TreeDigest};
 use super::error::LoadError;
 use super::inventory;
 use super::untrusted::CheckCancellation;
+use crate::common::os;
 
 /// The result of the check for a file whose pages and tables are intact.
 #[derive(Debug)]
@@ -143,12 +143,7 @@ fn digest_all(
         let digests = claimed.map(|(at, tree)| Ok((at, digest(tree)?)));
         digests.collect::<Result<BTreeMap<_, _>, LoadError>>().inspect_err(|_| cancel.stop())
     };
-    let results = thread::scope(|scope| {
-        // If the helper cannot be started, this thread does all the work.
-        let helper = thread::Builder::new().name("check".to_owned()).spawn_scoped(scope, work);
-        (work(), helper.map_or(Ok(BTreeMap::new()), |it| it.join().expect("a walk returns errors")))
-    });
-    match results {
+    match os::join("check", work, work) {
         (Ok(mut own), Ok(mut other)) => {
             own.append(&mut other);
             Ok(own.into_values().collect())

@@ -322,15 +322,17 @@ pub(in crate::recovery) fn fetch_body(
     }
 }
 
-/// Closes the database, checks it and syncs it. If `reindexes` is set, damaged SQLite indexes
-/// are recreated.
+/// Closes the database, and checks it while it is synced. If `reindexes` is set, damaged SQLite
+/// indexes are recreated.
 fn finish(archive: &Archive, mut replay: ReplayedBackup) -> Result<BuiltState, ArchiveError> {
     let (has_foreign_keys, chain) = (replay.has_foreign_keys(), replay.chain());
     let mut protected = replay.protected.take();
     let (database, mut file) = replay.finish().map_err(local_error)?;
     let check = archive.purpose.prepare_check(&file, protected.as_ref()).map_err(local_error)?;
-    let report = check.run(&database, &archive.stop);
+    let sync = || durable::sync_file(&database);
+    let (report, synced) = os::join("sync", || check.run(&database, &archive.stop), sync);
     // Check the local file first, so that a failure of this disk is not blamed on the archive.
+    synced?;
     file.verify().map_err(local_error)?;
     let repaired = if archive.reindexes {
         check.repair(&database, report, &archive.stop)
@@ -340,8 +342,8 @@ fn finish(archive: &Archive, mut replay: ReplayedBackup) -> Result<BuiltState, A
     if repaired.map_err(|error| refusal(archive, error, &database, protected.is_some()))? {
         file = CheckedFile::adopt(&database)?;
         protected.iter_mut().for_each(RestoredFile::forget_header);
+        sync()?;
     }
-    durable::sync_file(&database)?;
     Ok(BuiltState { path: database, file, has_foreign_keys, chain, protected })
 }
 
