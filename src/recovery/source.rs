@@ -151,6 +151,8 @@ pub(crate) enum BackupSource {
 #[derive(Clone)]
 pub(crate) struct CheckedCopy {
     pub(crate) file: CheckedFile,
+    /// The SHA-256 of `file`, in hex.
+    pub(crate) sha256: String,
     pub(crate) tag: String,
     pub(crate) applied_state: AppliedState,
     pub(crate) start: Start,

@@ -62,6 +62,11 @@ impl WholeCopy {
         &self.path
     }
 
+    /// Another handle to the file that [`Self::finish`] returns.
+    pub(crate) fn file(&self) -> CheckedFile {
+        self.file.clone()
+    }
+
     /// Reads the copy as a database file with this header.
     pub(crate) fn with_header(
         &self,

@@ -3,8 +3,11 @@
 //! These are quick tests.
 
 use std::fs;
+use std::io::Read as _;
 
+use flate2::read::MultiGzDecoder;
 use serde_json::json;
+use sha2::{Digest as _, Sha256};
 
 use super::{Machine, SCHEMA};
 use crate::client::program::quorlite;
@@ -34,6 +37,18 @@ fn every_reader_of_targets_works() {
     assert!(difference.contains("1000") || difference.contains("1,000"), "{difference}");
     assert!(machine.read(&["backups"]).expect().contains("_quorlite.db.gz"));
     machine.read(&["verify", "--max-age", "1h"]).expect();
+}
+
+#[test]
+fn the_catalogue_has_the_checksum_of_the_unpacked_backup() {
+    let machine = Machine::new(SCHEMA);
+    machine.once(&[]).expect();
+    let backup = machine.path("nas").join(&machine.backups()[0]);
+    let mut database = Vec::new();
+    MultiGzDecoder::new(fs::File::open(backup).unwrap()).read_to_end(&mut database).unwrap();
+    let sha256: String = Sha256::digest(database).iter().map(|b| format!("{b:02x}")).collect();
+    let catalogue = fs::read_to_string(machine.path("nas/quorlite.db.gz.catalogue.json")).unwrap();
+    assert!(catalogue.contains(&sha256), "{sha256} in {catalogue}");
 }
 
 #[test]

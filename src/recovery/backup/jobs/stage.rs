@@ -99,14 +99,14 @@ pub(in crate::recovery::backup) fn stage(
     let Content { snapshot, tag } = match source {
         BackupSource::Snapshot(content) => content,
         BackupSource::File { copy, .. } => {
-            let CheckedCopy { file, tag, applied_state, mut start, rows } = copy()?;
+            let CheckedCopy { file, sha256, tag, applied_state, mut start, rows } = copy()?;
             if let Some((record, recipients)) =
                 start.file.as_mut().zip(plan.keys.recipients.as_ref())
             {
                 record.encrypt(recipients)?;
             }
             let backup = new_record(tag, &applied_state, plan);
-            return Ok(from_file(file, (backup, Some(start)), Some(rows), stop)?);
+            return Ok(from_file(file, sha256, (backup, Some(start)), Some(rows)));
         }
     };
     let mut backup = new_record(tag, snapshot.applied_state(), plan);
@@ -127,7 +127,8 @@ pub(in crate::recovery::backup) fn stage(
     drop(turn);
     let verified = if plan.verify { verify(&temp_path, stop)? } else { None };
     drop(temp_path);
-    Ok(from_file(file, (backup, start), verified, stop)?)
+    let sha256 = digest(&mut file.reader(), stop)?;
+    Ok(from_file(file, sha256, (backup, start), verified))
 }
 
 fn new_record(tag: String, applied_state: &AppliedState, plan: &BackupPlan) -> BackupRecord {
@@ -147,18 +148,17 @@ fn new_record(tag: String, applied_state: &AppliedState, plan: &BackupPlan) -> B
 /// table, if the file has passed its check.
 fn from_file(
     file: CheckedFile,
+    sha256: String,
     (mut backup, start): (BackupRecord, Option<Start>),
     verified: Option<BTreeMap<String, u64>>,
-    stop: &Stop,
-) -> io::Result<StagedBackup> {
+) -> StagedBackup {
     backup.is_verified = verified.is_some();
     // The catalogue is unencrypted, so it must not reveal the tables of an encrypted backup.
     if backup.encrypted_to.is_empty() {
         backup.tables = verified.unwrap_or_default();
     }
-    (backup.file.bytes, backup.file.sha256) =
-        (file.length(), Some(digest(&mut file.reader(), stop)?));
-    Ok(StagedBackup { database: StagedData::File(file), backup, start })
+    (backup.file.bytes, backup.file.sha256) = (file.length(), Some(sha256));
+    StagedBackup { database: StagedData::File(file), backup, start }
 }
 
 /// Copies or vacuums the snapshot into a temporary file. The snapshot ends here, so that SQLite can

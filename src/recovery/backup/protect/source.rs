@@ -20,6 +20,7 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
 use crate::engine::follow::watcher::Waker;
+use crate::recovery::backends::hashing::digest;
 use crate::recovery::restore::format::sightings::{Approach, Sighting};
 use crate::recovery::source::{
     BackupSource, CheckedCopy, CopyError, DetachedBody, NotLeading, Source, SourceKind, WatchedFile,
@@ -173,10 +174,14 @@ impl ProtectedFile {
         let recorded = self.checked_copy().map_err(|error| CopyError::File(error.to_string()));
         (self.wake)();
         let RecordedCopy { copy, state, rows } = recorded?;
-        let (file, mut start) = copy.finish(&state.applied_state, &self.stop)?;
+        // The digest of the pages omits the header's counters, so one hash cannot serve as both.
+        let (stored, stop) = (copy.file(), &self.stop);
+        let hash = || digest(&mut stored.reader(), stop);
+        let (finished, sha256) = os::join("hash", || copy.finish(&state.applied_state, stop), hash);
+        let ((file, mut start), sha256) = (finished?, sha256?);
         start.file = state.record.as_ref().and_then(|record| StoredRecord::new(record, None));
         let (tag, rows) = (state.tag(), rows.unwrap_or_default());
-        Ok(CheckedCopy { file, tag, applied_state: state.applied_state, start, rows })
+        Ok(CheckedCopy { file, sha256, tag, applied_state: state.applied_state, start, rows })
     }
 }
 
