@@ -3,16 +3,18 @@
 //! 1. A follower forwards the request to the leader, and relays the leader's response.
 //! 2. The leader parses the statements into a `Batch`, and passes it to the node.
 //! 3. The connection's thread waits while the node runs the batch and replicates its changes. The
-//!    write is acknowledged only after a majority of the voters has synced it to its log.
+//!    write is acknowledged only after a majority of the voters has synced it, and the leader has
+//!    applied it.
 //! 4. The response has one result for each statement that has run.
 //!
 //! A statement that fails is not an error of the request: its result holds the message, and the
 //! status is 200 by default, as in rqlite. With the parameter `transaction`, the first failure
 //! rolls back all statements. Without it, the remaining statements still run, unless
-//! `stop_on_error` is set, and those that succeed remain applied.
+//! `stop_on_error` is set, and those that succeed remain applied. A failure after the request's own
+//! BEGIN rolls that transaction back, and ends the request.
 //!
 //! With the parameter `queue`, a write is instead acknowledged before it runs; see `api::queue`.
-//! `/db/request` takes the same steps if any of its statements writes.
+//! `/db/request` takes the same steps if any of its statements may write.
 
 use std::time::{Duration, Instant};
 
@@ -99,6 +101,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         let answer =
             call.node.writes().execute(call.node.request(), &kind, wait_max, allowance, &patience);
         let caution = if key.is_some() { OTHER_ATTEMPTS } else { "" };
+        // A kill has no effect on a write that has begun to commit.
         work.finish().map_err(|reason| ProposeError::killed(reason + caution)).and(answer)
     });
     drop(kind);

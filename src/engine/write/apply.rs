@@ -13,7 +13,10 @@
 //! |---|---|---|
 //! | outside a transaction | stay committed | run, unless the client asked to stop |
 //! | with the option `transaction` | are rolled back | do not run |
-//! | after the request's own BEGIN | are rolled back to the BEGIN, and fail too | do not run |
+//! | after the request's own BEGIN | are rolled back to the BEGIN | do not run |
+//!
+//! Statements that are rolled back to a BEGIN are reported as failed, unless the client asked to
+//! stop. A transaction that the request leaves open is rolled back too.
 //!
 //! Requests may share one transaction for speed (see `group_commit`). If any statement fails there,
 //! all of them are rolled back and run again, the failed request alone, so no result changes.

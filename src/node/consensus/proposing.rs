@@ -15,8 +15,8 @@
 //! If the leadership is lost after step 2, the next leader may still commit the entry. Its callers
 //! wait a short time for that, and are otherwise told that the outcome is unknown.
 //!
-//! Each entry has a stamp: the leader's time and a random seed. A page entry keeps the stamp with
-//! which its SQL ran, and other entries are stamped here.
+//! Each entry has a stamp: the leader's time and a random seed. The writer stamps a page entry,
+//! and other entries are stamped here.
 
 use super::Consensus;
 use crate::common::os;
@@ -32,7 +32,7 @@ impl Consensus {
     pub(super) fn propose(&mut self, proposal: Proposal) {
         debug_assert!(
             !matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. }),
-            "SQL goes to the writer thread, and only its pages go into the log"
+            "SQL goes to the writer thread, because the other nodes must not run it"
         );
         // The requests that produced a page entry were already admitted before they ran.
         if !matches!(proposal.command.work, Work::Pages(_))

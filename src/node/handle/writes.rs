@@ -103,6 +103,7 @@ impl Writes {
         }
         let run =
             |kind: &WriteKind, allowance| self.run(request, kind, wait_max, allowance, patience);
+        // SQL that writes only the table of locks changes the cluster state instead.
         if let Some(answer) = self.locks.write_if_locks(request, kind, patience, &run)? {
             return Ok(answer);
         }

@@ -5,10 +5,9 @@
 //! copy-on-write overlay of the database that readers cannot see, and proposes the changed pages as
 //! log entries.
 //!
-//! All messages (`WriterMessage`) that queue up while the writer is busy form one batch, with one
-//! log write, one sync and one SQLite transaction. A slow disk therefore gets larger batches
-//! without tuning. The writer must never acknowledge or apply an entry that is not durable in its
-//! own log.
+//! Entries that queue up while the writer is busy share one log write and one sync, and queued
+//! requests usually share one entry. A slow disk therefore gets larger batches without tuning. The
+//! writer must never acknowledge or apply an entry that is not durable in its own log.
 //!
 //! `Writer::turn` runs the steps in order, and lends the `Store` to the part that does each:
 //!
@@ -19,6 +18,9 @@
 //! | 3 | `applying` | writes committed entries to the database, and responds to their callers |
 //! | 4 | `leader`, `drafting` | runs the queued writes, and proposes their changes |
 //! | 5 | `upkeep`, `space` | runs checkpoints in slices, and keeps disk space free |
+//!
+//! A client's write passes steps 1 and 4 in one turn. Its entry then comes back from Raft, and
+//! passes steps 1 to 3 in later turns.
 
 mod applying;
 mod drafting;

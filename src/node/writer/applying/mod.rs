@@ -1,12 +1,13 @@
-//! Applies committed entries to the database, exactly once and in order, and acknowledges them.
+//! Applies committed entries to the database in order, and acknowledges them.
 //!
 //! An entry reaches this module only after a majority has synced it, including this node. Its
 //! callers get their responses once it is applied and published, so a read that follows sees it.
-//! The outcomes in a response were fixed when the leader ran the SQL: a statement that failed there
-//! has left no pages, and nothing runs again here.
+//! The outcomes in a response were fixed when the leader ran the SQL, and nothing runs again here.
+//! The entry holds whatever its requests have kept, even if some of their statements failed.
 //!
-//! An entry that fails for a local reason, such as a full disk, is neither answered nor skipped,
-//! because all nodes must reach the same result. The writer reports the fault and retries.
+//! An entry that fails for a local reason, such as a full disk, must not fail its requests, because
+//! all nodes must reach the same result. The writer reports the fault and retries, unless a later
+//! entry replaces the whole database anyway.
 //!
 //! This file has the loop. `effects` applies each kind of entry, and `replacing` replaces the whole
 //! database instead of applying entries.
@@ -38,7 +39,7 @@ use crate::node::shared::SharedState;
 use crate::replication::command::Work;
 use crate::replication::raft::Index;
 
-/// Entries per SQLite transaction. Trades the cost of commits against the first entry's latency.
+/// Entries that are applied as one transaction. Trades its cost against the first entry's latency.
 const ENTRIES_PER_TRANSACTION: usize = 512;
 
 /// Minimum time between two transactions on a follower. A transaction after each append would delay

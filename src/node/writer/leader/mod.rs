@@ -3,8 +3,9 @@
 //! SQL runs only once, on the leader, in the *draft*: a copy-on-write overlay of the database that
 //! readers cannot see. Queued requests run there as one batch, and the changed pages become one
 //! entry. A request that changes the schema or many rows gets an entry of its own. Callers get
-//! their response once the entry is committed and applied, but the next batch does not wait for
-//! that, and runs on top of the same draft.
+//! their response once the entry is committed and applied. The next batch normally waits for that
+//! too, but runs earlier, on top of the same draft, if it is large or urgent (see `can_run`).
+//! `writer::drafting` hands a batch to the engine's `Drafter`.
 //!
 //! There are two kinds of failure:
 //!
@@ -110,6 +111,7 @@ impl Leader {
             return;
         }
         if self.shared.consensus.is_leading() && !self.is_occupied(store, upkeep.space()) {
+            // A new database first needs the entry that begins its chain of page checksums.
             if store.machine().applied_state().has_chain() {
                 self.run_queued(store, upkeep, is_stalled);
             } else if !is_stalled

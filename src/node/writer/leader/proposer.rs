@@ -1,7 +1,7 @@
 //! Turns a draft into log entries, hands them to Raft, and counts those that are in flight.
 //!
-//! From here on a write can no longer be killed, and a failure may leave its outcome unknown. Its
-//! caller's reply channel and its outcomes travel with the entry until that is applied.
+//! Once its entry is proposed, a write can no longer be killed, and a failure may leave its outcome
+//! unknown. Its caller's reply channel and its outcomes travel with the entry until it is applied.
 
 use std::io;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! it tell the consensus thread that the entries are saved, or let the writer apply them.
 //!
 //! If an append fails for lack of disk space, the Raft core is notified, and the appends that it
-//! issued before it knew of the failure are dropped too. Any other failure ends the process.
+//! issued before it knew of the failure are dropped too. Any other disk error ends the process.
 
 mod compaction;
 mod entry_bodies;
