@@ -29,6 +29,9 @@ use crate::engine::sql::virtual_module::{RowStorage, ShadowTables, VirtualModule
 const HAS_DEFERRED: &str = "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema
                             WHERE rowid >= ?1 AND type='table' AND instr(upper(sql), 'DEFERRED'))";
 
+const HAS_VIEW: &str =
+    "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema WHERE rowid >= ?1 AND type='view')";
+
 /// The facts about one version of the schema.
 #[derive(Clone, Default)]
 pub(in crate::engine) struct SchemaSummary {
@@ -39,6 +42,7 @@ pub(in crate::engine) struct SchemaSummary {
     next_row: Option<i64>,
     /// How the names of each virtual table's shadow tables begin, in lower case.
     shadow_prefixes: Vec<String>,
+    has_views: bool,
     pub(super) has_virtual_tables: bool,
     pub(super) has_like_in_index: bool,
     /// Whether a foreign key may be checked only at the commit.
@@ -98,10 +102,10 @@ impl SchemaSummary {
         Self::read(connection)
     }
 
-    /// Whether there are rows from `first_row` on, and none of them involves a virtual table or the
-    /// query planner's statistics. SQLite then holds the same schema as if it had loaded all rows.
+    /// Whether there are rows from `first_row` on, and none of them involves a virtual table, the
+    /// query planner's statistics or an earlier view. Loading all rows would change no result.
     fn has_gained_independent(&self, connection: &Connection, first_row: i64) -> Result<bool> {
-        let sql = "SELECT name, tbl_name, type = 'table' AND rootpage = 0 \
+        let sql = "SELECT name, tbl_name, type = 'table' AND rootpage = 0, type IN ('table', 'view') \
                    FROM main.sqlite_schema WHERE rowid >= ?1";
         let mut statement = connection.prepare(sql)?;
         let (mut rows, mut has_rows) = (statement.query([first_row])?, false);
@@ -110,6 +114,7 @@ impl SchemaSummary {
             if row.get::<_, bool>(2)?
                 || self.shadow_prefixes.iter().any(|prefix| table.starts_with(prefix))
                 || may_have_statistics(connection, &name, &table)?
+                || (self.has_views && row.get(3)? && is_in_view(connection, &name, first_row)?)
             {
                 return Ok(false);
             }
@@ -123,6 +128,8 @@ impl SchemaSummary {
         self.has_like_in_index |= has_like_in_index(connection, first_row)?;
         self.has_deferred_keys |=
             connection.query_row(HAS_DEFERRED, [first_row], |row| row.get::<_, bool>(0))?;
+        self.has_views |=
+            connection.query_row(HAS_VIEW, [first_row], |row| row.get::<_, bool>(0))?;
         self.key_tables = keys::tables(connection)?;
         let last_row = "SELECT ifnull(max(rowid), 0) FROM main.sqlite_schema";
         self.next_row =
@@ -158,6 +165,14 @@ pub(in crate::engine) fn is_empty(connection: &Connection) -> Result<bool> {
 
 fn text(row: &rusqlite::Row<'_>, at: usize) -> Result<String> {
     Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
+}
+
+/// Whether a view before `first_row` may refer to `name`. SQLite remembers the columns of a view,
+/// and that name may so far have meant a built-in virtual table, such as `json_each`.
+fn is_in_view(connection: &Connection, name: &str, first_row: i64) -> Result<bool> {
+    let sql = "SELECT 1 FROM main.sqlite_schema \
+               WHERE rowid < ?2 AND type='view' AND instr(lower(sql), lower(?1))";
+    connection.prepare(sql)?.exists((name, first_row))
 }
 
 /// Whether ANALYZE has stored a row about a new object or its table. ALTER TABLE leaves such rows
@@ -266,6 +281,9 @@ mod tests {
             ("CREATE INDEX j ON T(a, id)", false),
             ("ALTER TABLE t RENAME TO old", false),
             ("CREATE TABLE T(a)", false),
+            ("CREATE VIEW collations AS SELECT * FROM pragma_collation_list", true),
+            ("CREATE TABLE unrelated(a)", true),
+            ("CREATE TABLE PRAGMA_collation_list(name, seq)", false),
         ] {
             let before = summary.version().unwrap();
             connection.execute_batch(sql).unwrap();
@@ -273,7 +291,7 @@ mod tests {
             assert_eq!(summary.only_adds_to(before), is_added, "{sql}");
             let facts = |of: SchemaSummary| {
                 let flags = [of.has_virtual_tables, of.has_like_in_index, of.has_deferred_keys];
-                (of.version(), of.next_row, flags, of.key_tables, of.shadows)
+                (of.version(), of.next_row, flags, of.has_views, of.key_tables, of.shadows)
             };
             let read = SchemaSummary::read(&connection).unwrap();
             assert_eq!(facts(summary.clone()), facts(read), "{sql}");

@@ -113,6 +113,26 @@ mod tests {
     }
 
     #[test]
+    fn a_view_follows_a_new_table_that_hides_a_built_in_one() {
+        let (settings, interrupter) = (WriterSettings::default(), Interrupter::default());
+        let mut applier = Applier::at(WriteDestination::Memory, settings, interrupter).unwrap();
+        for sql in [
+            "CREATE TABLE copy(name)",
+            "CREATE VIEW v AS SELECT * FROM pragma_collation_list",
+            "INSERT INTO copy SELECT name FROM v LIMIT 0",
+            "CREATE TABLE pragma_collation_list(name, seq)",
+            "INSERT INTO pragma_collation_list VALUES('the name', 'seven')",
+            "INSERT INTO copy SELECT name FROM v",
+        ] {
+            cost(&mut applier, sql);
+        }
+        let name = applier.as_trusted(|connection| {
+            connection.query_row("SELECT name FROM copy", [], |row| row.get::<_, String>(0))
+        });
+        assert_eq!(name.unwrap(), "the name");
+    }
+
+    #[test]
     fn a_create_reads_no_more_of_a_large_schema_than_sqlite_does() {
         let (settings, interrupter) = (WriterSettings::default(), Interrupter::default());
         let mut applier = Applier::at(WriteDestination::Memory, settings, interrupter).unwrap();
