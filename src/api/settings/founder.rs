@@ -174,10 +174,15 @@ impl FounderCopies {
     }
 
     fn edit_copies(&self, edit: &dyn Fn(&mut ClusterState)) -> Result<(), StateError<ApiError>> {
-        self.cluster_state.change(&self.context, "the box of init", &Patience::default(), |state| {
-            edit(state);
-            Ok(())
-        })
+        self.cluster_state.change(
+            &self.context,
+            "the host of init",
+            &Patience::default(),
+            |state| {
+                edit(state);
+                Ok(())
+            },
+        )
     }
 
     /// On the founder, brings the copies up to date. Returns a warning for as long as that fails.

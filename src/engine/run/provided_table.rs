@@ -1,7 +1,7 @@
 //! The interface of a table that the server provides to SQL, although it is not in the database.
 //!
 //! Whoever opens a connection registers such a table as a virtual table. SQLite would prefer a
-//! stored table of the same name, so the executor also shows each statement to the provider.
+//! stored table of the same name, so the executor also lets the provider check each statement.
 
 use std::any::Any;
 

@@ -105,8 +105,8 @@ impl SchemaSummary {
     /// Whether there are rows from `first_row` on, and none of them involves a virtual table, the
     /// query planner's statistics or an earlier view. Loading all rows would change no result.
     fn has_gained_independent(&self, connection: &Connection, first_row: i64) -> Result<bool> {
-        let sql = "SELECT name, tbl_name, type = 'table' AND rootpage = 0, type IN ('table', 'view') \
-                   FROM main.sqlite_schema WHERE rowid >= ?1";
+        let sql = "SELECT name, tbl_name, type = 'table' AND rootpage = 0, \
+                   type IN ('table', 'view') FROM main.sqlite_schema WHERE rowid >= ?1";
         let mut statement = connection.prepare(sql)?;
         let (mut rows, mut has_rows) = (statement.query([first_row])?, false);
         while let Some(row) = rows.next()? {

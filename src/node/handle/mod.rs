@@ -255,142 +255,142 @@ impl Handle {
         Pulse::new(&self.parts.channels)
     }
 
-    /// For the role, the members and the progress of the log.
+    /// Returns the handle for the role, the members and the progress of the log.
     pub fn raft(&self) -> &Arc<RaftStatus> {
         &self.parts.raft
     }
 
-    /// For the reasons why the node refuses reads, writes or backups.
+    /// Returns the handle for the reasons why the node refuses reads, writes or backups.
     pub fn health(&self) -> &Arc<Health> {
         &self.parts.health
     }
 
-    /// For confirming that a leader is current.
+    /// Returns the handle for confirming that a leader is current.
     pub fn leadership(&self) -> &Arc<Leadership> {
         &self.parts.leadership
     }
 
-    /// For facts about the local database.
+    /// Returns the handle for facts about the local database.
     pub fn database(&self) -> &Arc<LocalDatabase> {
         &self.parts.database
     }
 
-    /// For free space and checkpoints.
+    /// Returns the handle for free space and checkpoints.
     pub fn disk(&self) -> &Arc<Disk> {
         &self.parts.disk
     }
 
-    /// For membership changes and leadership transfers.
+    /// Returns the handle for membership changes and leadership transfers.
     pub fn admin(&self) -> &Arc<Admin> {
         &self.parts.admin
     }
 
-    /// For users, backup targets and settings.
+    /// Returns the handle for users, backup targets and settings.
     pub(crate) fn cluster_state(&self) -> &Arc<StateStore> {
         &self.parts.cluster_state
     }
 
-    /// For named locks.
+    /// Returns the handle for named locks.
     pub(crate) fn locks(&self) -> &Arc<Locks> {
         &self.parts.locks
     }
 
-    /// For a client's write.
+    /// Returns the handle for a client's write.
     pub(crate) fn writes(&self) -> &Arc<Writes> {
         &self.parts.writes
     }
 
-    /// For a client's query.
+    /// Returns the handle for a client's query.
     pub fn reads(&self) -> &Arc<Reads> {
         &self.parts.reads
     }
 
-    /// For the setting `fk`.
+    /// Returns the handle for the setting `fk`.
     pub(crate) fn foreign_keys(&self) -> &Arc<ForeignKeys> {
         &self.parts.foreign_keys
     }
 
-    /// For loads and restores.
+    /// Returns the handle for loads and restores.
     pub(crate) fn loads(&self) -> &Arc<Loads> {
         &self.parts.loads
     }
 
-    /// For transactions that span requests.
+    /// Returns the handle for transactions that span requests.
     pub(crate) fn sessions(&self) -> &Arc<SessionHost> {
         &self.parts.sessions
     }
 
-    /// For the outcome of a request whose response was lost.
+    /// Returns the handle for the outcome of a request whose response was lost.
     pub(crate) fn commits(&self) -> &Arc<CommitSearch> {
         &self.parts.commits
     }
 
-    /// For snapshots and backups.
+    /// Returns the handle for snapshots and backups.
     pub fn backups(&self) -> &Arc<Backups> {
         &self.parts.backups
     }
 
-    /// For comparing the data of nodes.
+    /// Returns the handle for comparing the data of nodes.
     pub fn digests(&self) -> &Arc<Digests> {
         &self.parts.digests
     }
 
-    /// For the log for archives and change data capture.
+    /// Returns the handle for reading the log on behalf of archives and change data capture.
     pub fn entries(&self) -> &Arc<AppliedEntries> {
         &self.parts.entries
     }
 
-    /// For the changed pages for a client's mirror.
+    /// Returns the handle for the changed pages that a client's mirror needs.
     pub(crate) fn mirrors(&self) -> &Arc<Mirrors> {
         &self.parts.mirrors
     }
 
-    /// For earlier writes and restores.
+    /// Returns the handle for earlier writes and restores.
     pub(crate) fn history(&self) -> &Arc<History> {
         &self.parts.history
     }
 
-    /// For the database before the last load.
+    /// Returns the handle for the database before the last load.
     pub fn previous(&self) -> &Arc<PreviousDatabase> {
         &self.parts.previous
     }
 
-    /// For earlier states from the undo log.
+    /// Returns the handle for earlier states from the undo log.
     pub(crate) fn time_travel(&self) -> &Arc<TimeTravel> {
         &self.parts.time_travel
     }
 
-    /// For holding back writes during a revert.
+    /// Returns the handle for holding back writes during a revert.
     pub(crate) fn write_holds(&self) -> &Arc<WriteHolds> {
         &self.parts.write_holds
     }
 
-    /// For removing deleted data.
+    /// Returns the handle for removing deleted data.
     pub(crate) fn erasing(&self) -> &Arc<Erasing> {
         &self.parts.erasing
     }
 
-    /// For listing and killing running work.
+    /// Returns the handle for listing and killing running work.
     pub(crate) fn work(&self) -> &Arc<WorkControl> {
         &self.parts.work
     }
 
-    /// For scrubs and repairs.
+    /// Returns the handle for scrubs and repairs.
     pub fn repairs(&self) -> &Arc<Repairs> {
         &self.parts.repairs
     }
 
-    /// For the peers' addresses.
+    /// Returns the handle for the peers' addresses.
     pub(crate) fn network(&self) -> &Arc<Network> {
         &self.parts.network
     }
 
-    /// For the full status.
+    /// Returns the handle for the full status.
     pub fn status(&self) -> &Arc<StatusReports> {
         &self.parts.status
     }
 
-    /// For problems of the data directory.
+    /// Returns the handle for problems of the data directory.
     pub(crate) fn directory(&self) -> &Arc<DirectoryChecks> {
         &self.parts.directory
     }

@@ -93,8 +93,8 @@ impl EntryEffects {
         &self.settings
     }
 
-    /// Forgets what earlier entries have left open, because the database may have been replaced
-    /// since.
+    /// Closes the connection on which entries with SQL were replayed, because a snapshot may have
+    /// replaced its database since.
     pub(super) fn reset(&mut self) {
         self.older = OlderEntries::default();
     }

@@ -2,8 +2,9 @@
 //! the outbox of change events.
 //!
 //! Work on the database may take minutes, and votes, appends and acknowledgements must not wait for
-//! it. The database can therefore be changed only through `Store::change` and `Store::run_sql`,
-//! which lend the log to SQLite's callbacks while they run. Nothing else happens in mid-statement:
+//! it. The writer's other parts therefore change the database only through `Store::change` and
+//! `Store::run_sql`, which let SQLite's callbacks use the log while they run. Only this work runs
+//! in the middle of a statement:
 //!
 //! * Both receive messages, save appends to the log, and drop overdue requests.
 //! * `run_sql` also serves requests for snapshots, and lets the caller interrupt the statement.
