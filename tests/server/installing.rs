@@ -330,6 +330,46 @@ fn uninstall_removes_the_services_of_all_earlier_runs() {
 }
 
 #[test]
+fn an_installation_for_protect_never_gets_a_server_by_an_upgrade() {
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
+    let install =
+        r#""$scripts/install" --destdir $PWD --prefix / --init systemd --bindir-from "$programs""#;
+    let expected = [
+        "bin/quorlite",
+        "lib/systemd/system/quorlite-protect.service",
+        "lib/systemd/system/quorlite-protect@.service",
+        "libexec/quorlite/prepare",
+    ];
+    for option in ["--protect-only", "--restart"] {
+        shell(root, &format!("{install} {option}"));
+        let mut installed = files(root);
+        installed.retain(|name| !name.starts_with("share/"));
+        assert_eq!(installed, expected, "{option}");
+        assert!(!root.join("var").exists(), "there is no data directory");
+        assert!(shell(root, "bin/quorlite --version").starts_with("quorlite "));
+    }
+    shell(root, r#""$scripts/uninstall" --destdir $PWD --prefix /"#);
+    assert_eq!(files(root), ["share/quorlite/installed"]);
+    let printed = shell(root, &format!("{install}; ! {install} --protect-only"));
+    assert!(printed.contains("the server is installed too"), "{printed}");
+}
+
+#[test]
+fn the_services_of_protect_keep_their_user_and_their_directory() {
+    let temp = tempfile::tempdir().unwrap();
+    let commands = r#"
+        "$scripts/install" --destdir $PWD --prefix / --init systemd --bindir-from "$programs" \
+            --user db --datadir /srv/db
+        cd lib/systemd/system
+        grep -x User=db quorlite.service
+        grep -x RequiresMountsFor=/srv/db quorlite.service
+        grep -x User=root quorlite-protect.service
+        grep /var/lib/quorlite-protect/ ../../../libexec/quorlite/prepare"#;
+    shell(temp.path(), commands);
+}
+
+#[test]
 fn programs_that_do_not_run_are_not_installed() {
     let temp = tempfile::tempdir().unwrap();
     let commands = r#"
@@ -396,14 +436,14 @@ fn the_deb_is_complete_and_the_tarball_installs_with_busybox() {
         strip -o quorlite "$programs/quorlite"
         cp /bin/true quorlited
         DPKG_DEB_COMPRESSOR_LEVEL=0 "$scripts/package" --bindir-from . --output .
-        dpkg-deb --raw-extract *.deb deb
+        dpkg-deb --raw-extract quorlite_*.deb deb
         cd deb
         md5sum --check DEBIAN/md5sums
         test -f usr/lib/python3/dist-packages/quorlite/__init__.py
         grep '^sqlite.quorlite = ' usr/lib/python3/dist-packages/*/entry_points.txt
         grep '^ExecStart=/usr/bin/quorlited ' lib/systemd/system/quorlite.service"#;
     shell(root, pack);
-    let version = shell(root, "dpkg-deb --field *.deb Version");
+    let version = shell(root, "dpkg-deb --field quorlite_*.deb Version");
     assert_eq!(version.trim(), env!("CARGO_PKG_VERSION"));
     let control = ["conffiles", "control", "md5sums", "postinst", "postrm", "prerm"];
     assert_eq!(files(&root.join("deb/DEBIAN")), control);

@@ -61,11 +61,34 @@ fn the_tarball_holds_the_program_once() {
             cc -x c -include stdio.h -include string.h -o quorlited -
         cp quorlited quorlite
         "$scripts/package" --bindir-from . --output . >/dev/null 2>&1
-        dpkg-deb --extract *.deb deb
+        dpkg-deb --extract quorlite_*.deb deb
         tar -xzf *.tar.gz
         quorlite-*/install --destdir $PWD/board >/dev/null
         readlink deb/usr/bin/quorlite quorlite-*/bin/quorlite board/usr/local/bin/quorlite"#;
     assert_eq!(shell(temp.path(), pack), "quorlited\n".repeat(3));
+}
+
+#[test]
+fn the_package_for_protect_has_no_server() {
+    if skip_if_missing("dpkg-deb") {
+        return;
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let pack = r#"
+        echo 'int main(int n, char **a) { printf("%s 1", strrchr(*a, 47) + 1); }' |
+            cc -x c -include stdio.h -include string.h -o quorlited -
+        cp quorlited quorlite
+        "$scripts/package" --bindir-from . --output . >/dev/null 2>&1
+        dpkg-deb --raw-extract quorlite-protect_*.deb deb
+        dpkg-deb --field quorlite-protect_*.deb Conflicts
+        cd deb
+        md5sum --quiet --check DEBIAN/md5sums
+        test ! -L usr/bin/quorlite
+        LC_ALL=C; export LC_ALL
+        find etc lib usr/bin -type f | sort"#;
+    let expected = "quorlite\nlib/systemd/system/quorlite-protect.service\n\
+                    lib/systemd/system/quorlite-protect@.service\nusr/bin/quorlite\n";
+    assert_eq!(shell(temp.path(), pack), expected);
 }
 
 #[test]
