@@ -27,7 +27,7 @@ use crate::client::{
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
 
-/// Command-line client for quorlited.
+/// Backs up SQLite files, and is the client of the server quorlited.
 #[derive(Debug, Parser)]
 #[command(name = "quorlite", version = VERSION, disable_version_flag = true)]
 #[command(args_override_self = true)]

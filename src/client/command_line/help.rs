@@ -1,9 +1,40 @@
-//! Lays out `quorlite --help`: the commands grouped by task, the options and the exit statuses.
+//! Lays out `quorlite --help`: a first screen for each kind of user, and then all commands grouped
+//! by task, the options and the exit statuses.
 
 use clap::Command;
 use clap::builder::styling::Style;
 
 use crate::client::failure::STATUSES;
+
+/// A command with its arguments, and its purpose.
+type Call = (&'static str, &'static str);
+
+/// The first screen: a heading and the main calls, for files and for a server.
+const FIRST_SCREEN: [(&str, &[Call]); 2] = [
+    (
+        "For SQLite files, without a server (see: quorlite help protect)",
+        &[
+            ("protect PATH URL", "Back up a file or a directory"),
+            ("doctor -H ./PATH", "Check that it is protected"),
+            ("history --from URL", "List the changes of a file"),
+            ("revert 412 --from URL --into FILE", "Revert one of them"),
+            ("restore --from URL -o FILE", "Restore a file"),
+            ("restore --all --from URL -o DIR", "Restore a directory"),
+        ],
+    ),
+    (
+        "For a server (see: quorlite help start)",
+        &[
+            ("query SQL", "Read rows"),
+            ("execute SQL", "Write rows"),
+            ("backup FILE", "Back up the database once"),
+            ("backups add URL", "Back it up continuously"),
+            ("restore FILE", "Replace it with a backup"),
+            ("revert last", "Revert your last write"),
+            ("doctor", "Check that the data is safe"),
+        ],
+    ),
+];
 
 /// Each group's heading with its commands. `clap` itself can print only a single list.
 const GROUPS: [(&str, &[&str]); 3] = [
@@ -58,14 +89,27 @@ const HELP_ABOUT: &str = "Print this text and the manual's index, a command's he
 pub(crate) fn with_overview(program: Command) -> Command {
     let heading = program.get_styles().get_header();
     let template = format!(
-        "{{about}}. {{usage-heading}} {{usage}}\n\
+        "{{about}}. {{usage-heading}} {{usage}}\n\n{}\
          {heading}Commands:{heading:#}\n{}\
          {heading}Options{heading:#} (or set the connection in QUORLITE_HOST, QUORLITE_USER and \
          ~/.config/quorlite/config):\n{{options}}\n{}",
+        first_screen(program.get_name(), heading),
         command_list(&program, program.get_styles().get_literal()),
         statuses_and_manual(heading)
     );
     program.help_template(template)
+}
+
+fn first_screen(name: &str, style: &Style) -> String {
+    let mut text = String::new();
+    for (heading, calls) in FIRST_SCREEN {
+        text += &format!("{style}{heading}{style:#}\n");
+        for (call, purpose) in calls {
+            text += &format!("  {name} {call:<35} {purpose}\n");
+        }
+        text.push('\n');
+    }
+    text
 }
 
 fn command_list(program: &Command, literal: &Style) -> String {
@@ -146,6 +190,14 @@ mod tests {
             assert_eq!(grouped.iter().filter(|name| *name == command).count(), 1, "{command}");
         }
         assert_eq!(grouped.len(), commands.len(), "a group names a command that does not exist");
+    }
+
+    #[test]
+    fn the_calls_of_the_first_screen_parse() {
+        for (call, _) in FIRST_SCREEN.iter().flat_map(|(_, calls)| calls.iter()) {
+            let words = shell_words(&format!("quorlite {call}"));
+            assert!(definition().try_get_matches_from(words).is_ok(), "{call}");
+        }
     }
 
     #[test]

@@ -66,6 +66,16 @@ fn help_lists_commands_options_and_statuses() {
 }
 
 #[test]
+fn the_first_screen_has_the_commands_for_files_and_for_a_server() {
+    let home = tempfile::tempdir().unwrap();
+    let help = run(home.path(), &["--help"], &[]).expect();
+    let screen = help.lines().take(24).collect::<Vec<_>>().join("\n");
+    let (files, server) = screen.split_once("\nFor a server").unwrap();
+    assert!(files.contains("quorlite protect ") && files.contains("quorlite restore "), "{files}");
+    assert!(server.contains("quorlite query ") && server.contains("quorlite backup "), "{server}");
+}
+
+#[test]
 fn commands_are_grouped_and_all_have_a_manual_and_completions() {
     let home = tempfile::tempdir().unwrap();
     let help = run(home.path(), &["--help"], &[]).expect();
