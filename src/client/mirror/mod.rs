@@ -78,7 +78,7 @@ pub(super) struct MirrorCommand {
     /// Print the seconds since the file was last known to be up to date, without contacting a node
     #[arg(long, conflicts_with = "once")]
     age: bool,
-    /// Follow the archive at this URL or in this file with one target, instead of the cluster
+    /// Follow the archive at this URL or in this file with one target, instead of a server
     #[arg(long, value_name = "URL|FILE", conflicts_with = "age")]
     from: Option<PathBuf>,
     /// With --from: follow this timeline and what continues it, if several have diverged

@@ -39,10 +39,10 @@ pub(in crate::client) const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The options that name an archive.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(in crate::client) struct ArchiveOptions {
-    /// Read the archive at this URL or in this file of targets, instead of the cluster's undo log
+    /// Read the archive at this URL or in this file of targets, instead of the server's undo log
     #[arg(long, value_name = "URL|FILE")]
     pub(super) from: Option<PathBuf>,
-    /// The timeline, as quorlite backups lists it; needed for a diverged one or another cluster's
+    /// The timeline, as quorlite backups lists it; needed for a diverged or an earlier one
     #[arg(long, value_name = "NAME")]
     timeline: Option<String>,
     /// With --timeline: use the end of that timeline itself, even if another has followed it

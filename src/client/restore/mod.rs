@@ -84,9 +84,9 @@ pub(super) use undo::UndoCommand;
 
 /// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
-A SQLite file replaces the database of the whole cluster. So does a SQL dump with --replace. Without
-that option, a dump is refused if the database has tables. The restore is atomic. The file may be
-compressed with gzip, and encrypted (--identity).
+With -o or --into, restore writes a local file. Otherwise a SQLite file replaces the server's whole
+database. So does a SQL dump with --replace. Without that option, a dump is refused if the database
+has tables. The restore is atomic. The file may be compressed, and encrypted (--identity).
 
 Before anything is sent, the client checks every page and index, or every statement, and compares a
 backup with its sidecar FILE.json. The server then checks the file too, so an invalid file changes
@@ -120,7 +120,7 @@ pub(super) struct RestoreCommand {
     #[arg(conflicts_with_all = ["file", "at", "before", "timeline", "newest_copy"])]
     pin: Option<PinName>,
     /// Write the restored database to this file, which must be new unless --replace is given, or to
-    /// standard output, and leave the cluster unchanged
+    /// standard output, without a server
     #[arg(short, long, value_name = "FILE|-")]
     #[arg(conflicts_with_all = ["tables", "delta"])]
     output: Option<PathBuf>,
@@ -154,7 +154,7 @@ pub(super) struct RestoreCommand {
     /// Restore only this table, after showing what changes; may be repeated
     #[arg(long = "table", value_name = "NAME", conflicts_with_all = ["offline", "no_verify"])]
     tables: Vec<String>,
-    /// With --table: change this SQLite file instead of the cluster; its application may keep running
+    /// With --table: change this SQLite file instead of a server; its application may keep running
     #[arg(long, value_name = "FILE", requires = "tables")]
     #[arg(conflicts_with_all = ["output", "replace", "delta", "offline", "no_verify", "allow_anonymous"])]
     into: Option<PathBuf>,

@@ -36,7 +36,8 @@ use crate::recovery::restore::{BackupInventory, ListedTimeline, PinName, invento
 /// Printed after a listing that has diverged timelines, of which none continues the others.
 const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from the others, so \
     restoring the newest state requires --timeline. To resolve this, restore one by its name, or \
-    on the cluster with the right data run: quorlite backups claim";
+    start the protect that has the right data with --supersede. On the server that has it, run: \
+    quorlite backups claim";
 
 /// The warning that the user must confirm before `backups claim`, which makes later restores choose
 /// this cluster's timeline.
@@ -70,7 +71,7 @@ pub(crate) struct BackupsCommand {
     operand: Option<String>,
     #[command(flatten)]
     adding: AddTargetOptions,
-    /// The URL or file that specifies the targets; by default, the leader is asked
+    /// The URL or file that specifies the targets; by default, the server is asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
     /// For now: pin the backup under this name, so that retention never removes it

@@ -72,7 +72,7 @@ pub(crate) fn unpin(
         return Err(Failure::refused(PinRefusal::Unknown(name).to_string()));
     }
     session.terminal.remark(format_args!(
-        "a cluster that uses these targets reports the pin as lost, until you also run: {}",
+        "a server or protect that uses these targets reports the pin as lost, until you also run: {}",
         session
             .client
             .settings()

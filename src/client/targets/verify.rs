@@ -49,8 +49,21 @@ A FILE must match the checksum in FILE.json, if there is one. Then every page an
 database is checked, or every statement of a dump is run in a temporary database. Of a protected
 file only the structure is checked, because its collations and functions are the application's.
 
-An idle cluster or protected file leaves a sign of life at its target every 15 minutes, so
+An idle server or protected file leaves a sign of life at its target every 15 minutes, so
 --max-age fails only for one that has stopped or cannot reach its target.
+
+--all needs space for four databases in TMPDIR, and an --identity for each secret key. For cron, -q
+prints only the failures. --quick needs no key, but cannot see damage inside a file, so also run the
+full form, for example weekly. The exit status is that of the last of these results that occurs:
+  restorable   0  the newest state was restored and checked
+  listed       0  --quick has found nothing wrong
+  deleted      0  protect has seen the file being deleted
+  overdue      4  the source was not seen within --max-age
+  refused      2  a restore needs a choice of --timeline
+  locked       2  none of the keys decrypts it
+  unchecked    8  this machine has failed, or has too little space
+  unreachable  3  its files cannot be listed or downloaded
+  damaged      7  a file that a restore needs is missing or damaged
 
 Examples:
   quorlite verify app.db
@@ -66,7 +79,7 @@ pub(crate) struct VerifyCommand {
     /// Verify these backups or dumps instead of the targets; - is standard input
     #[arg(value_name = "FILE", conflicts_with = "from")]
     files: Vec<PathBuf>,
-    /// The URL or file that specifies the targets; by default, the cluster is asked
+    /// The URL or file that specifies the targets; by default, the server is asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
     /// Verify every database below this URL, and print one line for each
@@ -313,7 +326,7 @@ fn check_contents(
     let verified = verified.and_then(VerifiedFile::loadable).map_err(|mut failure| {
         if sidecar.is_none() && failure.status == Status::BadFile && check_structure().is_ok() {
             failure.text += ". Its structure is intact, so the file may be healthy for an \
-                application with its own collations or functions, although a cluster cannot load it";
+                application with its own collations or functions, although a server cannot load it";
         }
         failure
     })?;

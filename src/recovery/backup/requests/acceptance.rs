@@ -53,7 +53,7 @@ impl<'t> AcceptedTarget<'t> {
     /// Returns a warning if a new archive was started. Configuration tools repeat `backups add`
     /// routinely, and that must not hide that backups were deleted.
     pub(super) fn warning(&self) -> Option<String> {
-        let warning = "the cluster's earlier archive is not at this target, so a new one has begun. \
+        let warning = "the earlier archive is not at this target, so a new one has begun. \
                        Unless you have swapped or emptied it on purpose, the earlier backups are lost";
         self.0.read(|log| log.has_started_over).then(|| warning.to_owned())
     }

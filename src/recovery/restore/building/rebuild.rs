@@ -359,7 +359,7 @@ fn refusal(archive: &Archive, error: LoadError, path: &Path, is_protected: bool)
         let reason =
             if let LoadError::Damaged(reason) = error { reason } else { error.to_string() };
         format!(
-            "this state is intact, and restore with -o writes it to a file. A cluster cannot \
+            "this state is intact, and restore with -o writes it to a file. A server cannot \
              use it as it is, because its SQLite lacks the application's collations, functions \
              or modules, and reports: {reason}"
         )

@@ -100,9 +100,9 @@ pub(super) fn walk(
             }
             None if matches!(moment, Moment::Before(_)) => {
                 return Err(ArchiveError::Usage(format!(
-                    "the archive ends at {reached} so far. The leader sends newer entries at \
+                    "the archive ends at {reached} so far. Newer entries are uploaded at \
                      the interval of \"log\": try again after it. For an entry of an earlier \
-                     cluster, add --timeline"
+                     timeline, add --timeline"
                 )));
             }
             None => break,
