@@ -60,7 +60,7 @@ pages![
     ("restore", "Restore a backup, a point in time or a table; time travel"),
     ("revert", "Revert a wrong DELETE, UPDATE or DROP, keeping later writes"),
     ("disaster", "Recover from a total loss, a lost quorum or a stolen machine"),
-    ("protect", "Back up any SQLite file, without a server; check a fleet"),
+    ("protect", "Back up and recover SQLite files, without a server"),
     ("client", "The client: exit statuses, import, locks, mirrors, recipes"),
     ("console", "The web console: monitor, query and restore in a browser"),
     ("api", "HTTP endpoints, parameters and errors; change data capture"),
@@ -68,7 +68,7 @@ pages![
     ("flags", "Cluster settings, extensions and all flags of the server"),
     ("compatibility", "Differences from SQLite and rqlite; move your data in"),
     ("performance", "Measured speed, memory and disk wear, with their methods"),
-    ("releases", "Release notes: gains and upgrade steps of each version"),
+    ("releases", "Release notes: what is new, and the upgrade steps"),
     ("architecture", "Guarantees, components, stored files and terms"),
     ("contributing", "Build, test and release Quorlite; where to add a feature"),
 ];

@@ -18,6 +18,24 @@
 //!
 //! Only `cluster` and `revert` know of nodes. The other modules are the *backup library*.
 //!
+//! ```text
+//! sync, pin, probe --requests--> driver --state--> status, findings
+//!                                 |  ^
+//!                            jobs |  | events
+//!                                 v  |
+//! node or protected file ------> workers <--> target
+//! ```
+//!
+//! Only the driver changes a target's state, when a job reports an event. Two workers run the jobs
+//! of all targets, and while slow targets occupy both, extra workers serve the rest. `core` decides
+//! when a job is retried, and `backends/bucket/retry.rs` retries a single request to a bucket.
+//!
+//! Only `restore/reading` finds out what a target holds. From its immutable values,
+//! `restore/choosing` picks the state to restore, `core/removal.rs` the backups to delete, and
+//! `core/losses.rs` the lost files. Old backups are then deleted in `backup/removal`, their log in
+//! `archive/expiry.rs`, and unfinished uploads in `backup/jobs/reconcile.rs`. Only `unpin` deletes
+//! a pin.
+//!
 //! Nothing here may delete the last copy of a write, unless a retention setting requires it. A
 //! backup counts as successful only after it has been verified and stored.
 

@@ -1,6 +1,14 @@
-//! Keeps older releases on the pages `upgrading` and `releases`.
+//! Keeps the manual short, older releases on the pages `upgrading` and `releases`, and the words of
+//! replication out of the guide `protect`.
 
-use super::{Finding, all, assert_tidy};
+use std::fs;
+
+use super::{Finding, all, assert_tidy, root};
+
+const PAGES_MAX: usize = 22;
+
+/// The words of all pages, as `wc -w` counts them.
+const WORDS_MAX: usize = 33_000;
 
 /// The pages that may speak of older releases.
 const WITH_RELEASES: [&str; 2] = ["upgrading.md", "releases.md"];
@@ -31,4 +39,23 @@ fn only_two_pages_speak_of_older_releases() {
     let lines: Vec<_> = old_releases("api.md", planted).iter().map(|(line, _)| *line).collect();
     assert_eq!(lines, [1, 2]);
     assert_tidy(&all("src/manual", ".md", old_releases));
+}
+
+#[test]
+fn the_manual_is_short() {
+    let files = fs::read_dir(root().join("src/manual")).unwrap().map(|entry| entry.unwrap().path());
+    let pages = files.filter(|file| file.extension().is_some_and(|ending| ending == "md"));
+    let counts: Vec<usize> =
+        pages.map(|page| fs::read_to_string(page).unwrap().split_whitespace().count()).collect();
+    let words: usize = counts.iter().sum();
+    assert!(counts.len() <= PAGES_MAX, "{} pages of {PAGES_MAX}", counts.len());
+    assert!(words <= WORDS_MAX, "{words} words of {WORDS_MAX}");
+}
+
+#[test]
+fn the_guide_to_protect_needs_no_words_of_replication() {
+    let page = fs::read_to_string(root().join("src/manual/protect.md")).unwrap().to_lowercase();
+    for word in ["cluster", "leader", "raft", "node", "voter"] {
+        assert!(!page.contains(word), "protect.md has the word {word}");
+    }
 }
