@@ -201,6 +201,29 @@ impl WriteRequest {
         if let WriteKind::Call(session_request) = &self.kind { Some(session_request) } else { None }
     }
 
+    /// Returns the request for the next write, if this one has run and its series continues. It is
+    /// not admitted, and nobody waits for its answer.
+    pub(super) fn follow_up(&self) -> Option<Self> {
+        Some(Self {
+            kind: WriteKind::Call(Arc::new(self.session_request()?.follow_up()?)),
+            patience: Patience::default(),
+            work: self.work.clone(),
+            reply: oneshot::channel().0,
+            ..*self
+        })
+    }
+
+    /// Adds the results of a follow-up to those that this request's caller gets.
+    pub(super) fn take_results_of(&self, follow_up: &Self) {
+        if let Some((own, next)) = self.session_request().zip(follow_up.session_request())
+            && let Some(next) = os::lock(&next.result).take()
+            && let Some(result) = &mut *os::lock(&own.result)
+        {
+            result.done.extend(next.done);
+            (result.context, result.results) = (next.context, next.results);
+        }
+    }
+
     /// Returns the only term in which the request may commit, if it has a ticket (with which a
     /// client can look up the outcome after losing the response).
     pub(super) fn ticket_term(&self) -> Option<Term> {

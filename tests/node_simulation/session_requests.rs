@@ -46,6 +46,7 @@ impl PolledRequest {
             },
             may_write: true,
             sees_autocommit: true,
+            wants_series: false,
             gone: Arc::new(|| false),
             memory_timeout: MemoryTimeout::DEFAULT,
             query_time_max: None,

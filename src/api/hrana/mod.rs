@@ -27,6 +27,8 @@
 //!   declaration, and `last_row_id` sets another initial row id.
 //! * In place of `stmt`, a batch step may have `inserts`: a text of many INSERTs, which run until
 //!   one fails. The error then reports in `inserts_done` how many have succeeded.
+//! * With `"series": true`, consecutive writes outside a transaction get one log entry each, and
+//!   share a sync. The server may stop after any of them, and then skips the rest of the batch.
 //! * In a result, `untyped` lists the positions of table columns that have no declared type.
 //! * If text values contain U+FFFD, `stored_texts` lists their stored bytes as `[INDEX,"BASE64"]`.
 //!   The index counts all values of the result from 0, or in a cursor those of the row.

@@ -65,6 +65,8 @@ pub(in crate::api) struct Pipeline {
     pub(super) is_short_lived: bool,
     /// Whether a cursor may send its rows as plain JSON arrays.
     pub(super) wants_plain_rows: bool,
+    /// Whether each write of a batch gets its own entry, unless it is in a transaction.
+    pub(super) wants_series: bool,
 }
 
 /// How a body uses a ticket (a token with which the client can later ask what a batch committed;
@@ -166,6 +168,7 @@ pub(in crate::api) fn parse(
         last_row_id,
         short_lived,
         plain_rows,
+        series,
     } = serde_json::from_slice(body)?;
     let ticket = match (ticket, outcome_of) {
         _ if endpoint != HranaEndpoint::Pipeline => TicketUse::None,
@@ -193,8 +196,16 @@ pub(in crate::api) fn parse(
         return Err(BadHranaBody::AfterClose);
     }
     let (last_row_id, is_short_lived) = (last_row_id.unwrap_or(0), short_lived == Some(true));
-    let wants_plain_rows = plain_rows == Some(true);
-    Ok(Pipeline { baton, requests, ticket, last_row_id, is_short_lived, wants_plain_rows })
+    let (wants_plain_rows, wants_series) = (plain_rows == Some(true), series == Some(true));
+    Ok(Pipeline {
+        baton,
+        requests,
+        ticket,
+        last_row_id,
+        is_short_lived,
+        wants_plain_rows,
+        wants_series,
+    })
 }
 
 #[derive(Deserialize)]
@@ -202,6 +213,7 @@ struct WireBody {
     last_row_id: Option<i64>,
     short_lived: Option<bool>,
     plain_rows: Option<bool>,
+    series: Option<bool>,
     baton: Option<String>,
     requests: Option<Vec<WireRequest>>,
     stmt: Option<WireStatement>,

@@ -247,6 +247,7 @@ fn build_caller<'a>(
         ticket: None,
         may_write,
         sees_autocommit: request.path.starts_with("/v3/"),
+        wants_series: false,
         gone: call.gone(),
         memory_timeout: call.memory_timeout(),
         query_time_max,

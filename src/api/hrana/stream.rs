@@ -124,6 +124,7 @@ impl HranaCaller<'_> {
         &mut self,
         pipeline: Pipeline,
     ) -> Result<PipelineResponse, PipelineError> {
+        self.request_state.wants_series = pipeline.wants_series;
         let Pipeline { baton, requests, last_row_id, is_short_lived, wants_plain_rows, .. } =
             pipeline;
         self.wants_plain_rows = wants_plain_rows;

@@ -1,7 +1,7 @@
 //! Receives the statements of an input, follows its transactions, and decides when they are sent.
 //!
 //! Statements wait until their request is complete. A request holds as much of one transaction as
-//! fits, a run of INSERTs that commit separately, or one other statement. With a [`Delivery`] other
+//! fits, a run of writes that commit separately, or one other statement. With a [`Delivery`] other
 //! than `Session`, it holds the whole input.
 
 use super::{Delivery, ErrorPlace, Frontend, RunError, RunResult, Runner};
@@ -68,7 +68,7 @@ impl<F: Frontend> Runner<'_, F> {
         }
         Ok(match added.role {
             TransactionRole::Outside => {
-                added.kind != StatementKind::PlainInsert
+                !added.may_share_request()
                     || count >= AUTOCOMMIT_STATEMENTS_MAX
                     || bytes >= AUTOCOMMIT_BYTES_MAX
             }

@@ -54,6 +54,13 @@ pub(super) const REQUEST_STATEMENTS_MAX: usize = 1_000_000;
 /// The most INSERTs in a request outside a transaction. Larger requests are no faster.
 pub(super) const AUTOCOMMIT_STATEMENTS_MAX: usize = 256;
 
+/// The most writes in a series. Those that the server has skipped are sent again.
+const SERIES_STATEMENTS_MAX: usize = 64;
+
+/// Fewer pending statements form no series. It would save little time, and the failure of a whole
+/// request could no longer be traced to one line.
+const SERIES_INPUT_MIN: usize = 16;
+
 #[derive(Default)]
 pub(super) struct StatementSender {
     /// The client's view of the session. Hrana calls a session a stream.
@@ -72,7 +79,7 @@ pub(super) struct StatementSender {
 
 impl StatementSender {
     /// Sends one request with as many of the first pending statements as belong together: one
-    /// transaction, a run of INSERTs, or one other statement.
+    /// transaction, a run of INSERTs, a series of writes, or one other statement.
     pub(super) fn send(
         &mut self,
         session: &mut Session,
@@ -81,8 +88,7 @@ impl StatementSender {
     ) -> SentRequest {
         self.stream.has_lost_transaction = false;
         let limit = self.window.into_iter().chain(self.statements_max).min();
-        let unsent = pending.list();
-        let run = next_run(&unsent[..unsent.len().min(limit.unwrap_or(usize::MAX))]);
+        let run = next_run(pending, limit.unwrap_or(usize::MAX));
         if self.copy.as_ref().is_some_and(TransactionCopy::is_detached)
             || run.iter().any(|statement| statement.kind == StatementKind::SchemaWrite)
         {
@@ -125,7 +131,8 @@ impl StatementSender {
         let SendOptions { continues, url_parameters, .. } = options;
         let is_timed = url_parameters.iter().any(|parameter| parameter == "timings");
         let may_share = !(*continues || is_timed || self.needs_counts);
-        let rules = StepRules { continues: *continues, may_share, url_parameters };
+        let is_series = is_series(&pending.list()[..count]);
+        let rules = StepRules { continues: *continues, may_share, is_series, url_parameters };
         let (copy, start) = self.take_copy(pending.list()[0]);
         let steps = loop {
             match self.stream.run(&mut session.client, pending, count, rules) {
@@ -153,17 +160,32 @@ impl StatementSender {
     }
 }
 
-/// Returns the first statements that may share a request. Outside a transaction these are only
-/// INSERTs, because other statements may be slow and `--http-timeout` applies to a whole request.
-fn next_run(unsent: &[PendingStatement]) -> &[PendingStatement] {
-    let count = if unsent[0].role == TransactionRole::Outside {
-        let is_quick = |next: &&PendingStatement| {
-            next.role == TransactionRole::Outside && next.kind == StatementKind::PlainInsert
-        };
-        unsent.iter().take(AUTOCOMMIT_STATEMENTS_MAX).take_while(is_quick).count().max(1)
-    } else {
+/// Returns the first pending statements that may share a request, which are at most `limit`.
+fn next_run(pending: &PendingStatements, limit: usize) -> &[PendingStatement] {
+    let unsent = &pending.list()[..pending.list().len().min(limit)];
+    let is_insert = |at: usize| {
+        let next = unsent.get(at);
+        next.is_some_and(|next| next.may_share_request() && next.kind == StatementKind::PlainInsert)
+    };
+    let begins_inserts = |at: usize| is_insert(at) && is_insert(at + 1);
+    let count = if unsent[0].role != TransactionRole::Outside {
         let end = unsent.iter().position(|next| next.role == TransactionRole::End);
         end.map_or(unsent.len(), |end| end + 1)
+    } else if begins_inserts(0) {
+        (0..AUTOCOMMIT_STATEMENTS_MAX).take_while(|at| is_insert(*at)).count()
+    } else if pending.pushed() >= SERIES_INPUT_MIN {
+        let is_in_series = |at: &usize| unsent[*at].may_share_request() && !begins_inserts(*at);
+        (0..unsent.len().min(SERIES_STATEMENTS_MAX)).take_while(is_in_series).count().max(1)
+    } else {
+        1
     };
     &unsent[..count]
+}
+
+/// Whether a result of [`next_run`] is a series: writes that each get their own log entry. The
+/// server ends a series after a few milliseconds, so `--http-timeout` still covers at most one slow
+/// statement. Consecutive INSERTs are quick, and share an entry instead.
+fn is_series(run: &[PendingStatement]) -> bool {
+    run.len() > 1
+        && run.iter().any(|next| next.may_share_request() && next.kind == StatementKind::PlainWrite)
 }

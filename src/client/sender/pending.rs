@@ -41,6 +41,12 @@ impl PendingStatement {
         self.line.into()
     }
 
+    /// Whether this is a write that commits by itself, and may share a request with others.
+    pub(in crate::client) fn may_share_request(self) -> bool {
+        self.role == TransactionRole::Outside
+            && matches!(self.kind, StatementKind::PlainInsert | StatementKind::PlainWrite)
+    }
+
     /// Whether this is BEGIN, COMMIT or ROLLBACK.
     pub(in crate::client) fn is_begin_or_end(self) -> bool {
         self.class.is_begin() || self.class.is_end()
@@ -107,6 +113,11 @@ impl PendingStatements {
     /// Removes the statements of a last transaction that has no end. Nothing may be pushed later.
     pub(in crate::client) fn drop_unfinished(&mut self) {
         while self.all.pop_if(|last| last.role == TransactionRole::Inside).is_some() {}
+    }
+
+    /// The number of statements that have been pushed, including those that are consumed.
+    pub(super) fn pushed(&self) -> usize {
+        self.all.len()
     }
 
     /// The length of all SQL that has been pushed.

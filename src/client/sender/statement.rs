@@ -37,6 +37,9 @@ pub(in crate::client) enum StatementKind {
     ShowsSetting,
     /// An INSERT without parameters or rows, which can share a step of a session with others.
     PlainInsert,
+    /// An UPDATE, DELETE, CREATE, ALTER or DROP without parameters or rows, which can be part of a
+    /// series.
+    PlainWrite,
     /// It creates state for later statements, such as a temporary table or a pragma setting.
     CreatesState,
     /// It changes `sqlite_schema`, which only a load may do.
@@ -112,6 +115,14 @@ impl InputStatement {
                 StatementKind::PlainInsert
             }
             _ if need.is_some() => StatementKind::Other,
+            StatementClass::Change
+            | StatementClass::Create
+            | StatementClass::Alter
+            | StatementClass::Drop
+                if !may_have_rows =>
+            {
+                StatementKind::PlainWrite
+            }
             _ if shows_setting => StatementKind::ShowsSetting,
             _ if class.is_read() => StatementKind::Read,
             _ => StatementKind::Other,

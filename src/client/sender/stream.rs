@@ -68,6 +68,8 @@ pub(super) struct StepRules<'r> {
     pub(super) continues: bool,
     /// Whether consecutive INSERTs may share a step.
     pub(super) may_share: bool,
+    /// Whether each step gets its own log entry. The server may then stop after any step.
+    pub(super) is_series: bool,
     /// The parameters of `/db/query` that control the format of results.
     pub(super) url_parameters: &'r [String],
 }
@@ -157,7 +159,7 @@ impl HranaStream {
         let runs_pragma =
             self.baton.is_none() && self.foreign_keys == Some(true) && !self.never_cascades_drops;
         let first = self.keys_pragma().filter(|_| runs_pragma);
-        let body = self.body(first, pending, &groups, rules.continues).map_err(spool_failure);
+        let body = self.body(first, pending, &groups, rules).map_err(spool_failure);
         let response = body.and_then(|body| self.post(client, &body, effect));
         let bytes = self.accept(response.map_err(SendError::SessionFailed)?)?;
         let malformed = || {
@@ -181,7 +183,7 @@ impl HranaStream {
         let steps = self.steps(pairs, &groups, rules.url_parameters).ok_or_else(malformed)?;
         match steps.last() {
             Some((_, StepOutcome::Failed(_))) if !rules.continues => Ok(steps),
-            Some((index, _)) if index + 1 == count => Ok(steps),
+            Some((index, _)) if index + 1 == count || rules.is_series => Ok(steps),
             _ => Err(malformed()),
         }
     }
@@ -218,12 +220,13 @@ impl HranaStream {
         first: Option<&str>,
         pending: &PendingStatements,
         groups: &[&[PendingStatement]],
-        continues: bool,
+        StepRules { continues, is_series, .. }: StepRules<'_>,
     ) -> io::Result<Spool> {
         let (mut body, mut reader, mut index) = (Spool::new(), pending.reader(), 0);
         let head = r#""requests":[{"type":"batch","batch":{"steps":["#;
         let lifetime = if self.is_short_lived { r#""short_lived":true,"# } else { "" };
-        write!(body, r#"{{"baton":{},{lifetime}{head}"#, json!(self.baton))?;
+        let series = if is_series { r#""series":true,"# } else { "" };
+        write!(body, r#"{{"baton":{},{lifetime}{series}{head}"#, json!(self.baton))?;
         if let Some(sql) = first {
             write!(body, r#"{{"stmt":{{"sql":"{sql}"}}}},"#)?;
         }

@@ -46,6 +46,9 @@ pub(crate) struct SessionCall {
     pub(crate) opening: Vec<String>,
     /// Whether the call continues the transaction that is open in the draft.
     pub(crate) continues: bool,
+    /// Whether the call holds only its first step, a write outside a transaction. The writes after
+    /// it get calls of their own from [`Self::next_in_series`].
+    pub(crate) is_series: bool,
     /// The instruction limit of each statement; 0 means the default.
     pub(crate) instructions_max: u64,
     pub(crate) results: ResultBudget,
@@ -92,9 +95,29 @@ pub(super) struct ActiveSession {
 }
 
 impl SessionCall {
-    /// The steps that are left.
+    /// The steps that the call may run.
     pub(crate) fn rest(&self) -> &[SessionStep] {
-        &self.steps[self.succeeded.len()..]
+        let rest = &self.steps[self.succeeded.len()..];
+        if self.is_series { &rest[..1] } else { rest }
+    }
+
+    /// Returns the call for the next step of a series, if this call's step has succeeded with
+    /// `result`, and the next one is a write that is due.
+    pub(crate) fn next_in_series(&self, result: &CallResult) -> Option<Self> {
+        let has_committed = result.end == CallEnd::Committed
+            && matches!(&result.done[..], [done] if done.has_succeeded());
+        let succeeded =
+            (self.is_series && has_committed).then(|| [&self.succeeded[..], &[true]].concat())?;
+        let step = self.steps.get(succeeded.len())?;
+        (step.class().is_write() && step.is_due(&succeeded, true)).then(|| Self {
+            steps: Arc::clone(&self.steps),
+            succeeded,
+            context: result.context.clone(),
+            opening: Vec::new(),
+            results: result.results,
+            is_gone: Arc::clone(&self.is_gone),
+            ..*self
+        })
     }
 
     /// Returns the call's only step, if that is a write that depends on no connection state.

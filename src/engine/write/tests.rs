@@ -354,6 +354,7 @@ fn call(statements: &[&str]) -> SessionCall {
         context: SessionContext::default(),
         opening: Vec::new(),
         continues: false,
+        is_series: false,
         instructions_max: 0,
         results: ResultBudget::default(),
         is_gone: std::sync::Arc::new(|| false),

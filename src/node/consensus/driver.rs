@@ -53,13 +53,19 @@ impl ConsensusDriver {
         os::lock(&self.0).as_mut().map(work)
     }
 
-    /// Proposes an entry from the writer thread. After shutdown, callers see their channel close.
-    pub(in crate::node) fn propose(&self, proposal: Proposal) {
+    /// Proposes consecutive entries from the writer thread. No event or tick comes between them, so
+    /// they are accepted or refused together, and share one append. After shutdown, callers see
+    /// their channel close.
+    pub(in crate::node) fn propose(&self, proposals: Vec<Proposal>) {
+        let mut proposals = proposals.into_iter();
         self.with_state(|consensus| {
             // If this dequeues a stop event, the consensus thread sees `is_stopped` in its next
             // turn.
-            if consensus.take_events() {
-                consensus.step(ConsensusEvent::Propose(proposal));
+            if consensus.take_events()
+                && let Some(first) = proposals.next()
+            {
+                consensus.step(ConsensusEvent::Propose(first));
+                proposals.for_each(|next| consensus.propose(next));
             }
             consensus.process_ready();
         });

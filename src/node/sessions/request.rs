@@ -45,6 +45,23 @@ impl SessionRequest {
         rest[0].class().begins() && !rest.iter().any(|step| step.class().commits())
     }
 
+    /// Returns the request for the next write, if this one has run and its series continues.
+    pub(in crate::node) fn follow_up(&self) -> Option<Self> {
+        let call = self.call.next_in_series(os::lock(&self.result).as_ref()?)?;
+        let mut sender = self.token.sender.clone();
+        sender.recorded.iter_mut().for_each(WriteSender::mark_continuing);
+        Some(Self {
+            recorded_bytes: call.recorded_bytes(),
+            call,
+            token: Arc::new(TransactionToken { sender, loss: OnceLock::new() }),
+            baton: None,
+            ticket: self.ticket.clone(),
+            read_at: None,
+            locks: SeenLocks::default(),
+            result: Mutex::new(None),
+        })
+    }
+
     /// Returns the memory used by the rows that the call has returned.
     pub(in crate::node) fn result_bytes(&self) -> u64 {
         let result = os::lock(&self.result);

@@ -23,6 +23,9 @@ pub(crate) struct ClientRequestState {
     pub(crate) may_write: bool,
     /// Whether the request's protocol lets the client check if a transaction is open.
     pub(crate) sees_autocommit: bool,
+    /// Whether the writes outside a transaction run as a series, in which each gets its own entry.
+    /// The batch ends with that series, and its remaining steps are skipped.
+    pub(crate) wants_series: bool,
     /// Tests whether the client has disconnected.
     pub(crate) gone: Gone,
     pub(crate) memory_timeout: MemoryTimeout,

@@ -362,6 +362,9 @@ impl Session {
             context: self.context.clone(),
             opening: reading.map_or_default(|reading| reading.opening.clone()),
             continues: token.is_some(),
+            is_series: request_state.wants_series
+                && self.is_autocommit()
+                && progress.steps[progress.done.len()].class().is_write(),
             instructions_max: request_state.instructions_max,
             results: request_state.results,
             is_gone: Arc::clone(&request_state.gone),
@@ -439,6 +442,9 @@ impl Session {
                 self.end_lost(progress.steps[progress.done.len() - 1].class());
             }
             CallEnd::Stale => {}
+        }
+        while session_request.call.is_series && progress.done.len() < progress.steps.len() {
+            self.finish_step(progress, SessionStepResult::Skipped);
         }
     }
 }

@@ -43,16 +43,19 @@ pub(super) enum DraftError {
 
 /// The changes and outcomes of the first `count` of some requests.
 pub(super) struct Draft {
-    /// One part for each entry. There are two if the last request needs an entry of its own.
+    /// One part for each entry. There are two if the last request needs an entry of its own, and
+    /// each follow-up adds one.
     pub(super) parts: Vec<Drafted>,
+    /// The writes that have followed the only request. See `leader::series`.
+    pub(super) follow_ups: Vec<WriteRequest>,
     /// How many requests have run. The last one is in no part if its transaction is still open.
     pub(super) count: usize,
 }
 
 impl Draft {
-    /// Returns how many requests the parts contain.
+    /// Returns how many requests the parts contain, without the follow-ups.
     pub(super) fn logged(&self) -> usize {
-        self.parts.iter().map(|part| part.applied.len()).sum()
+        self.parts.iter().map(|part| part.applied.len()).sum::<usize>() - self.follow_ups.len()
     }
 }
 
@@ -91,7 +94,7 @@ fn run_in(
     shared: &SharedState,
     requests: &[WriteRequest],
 ) -> Result<Draft, Fault> {
-    let alone = |drafted| Draft { parts: vec![drafted], count: 1 };
+    let alone = |drafted| Draft { parts: vec![drafted], follow_ups: Vec::new(), count: 1 };
     let mut all = Vec::with_capacity(requests.len());
     for request @ &WriteRequest { stamp, ref kind, ref work, .. } in requests {
         let task = |batch| Task { id: EntryId::default(), stamp, batch };
@@ -128,7 +131,7 @@ fn run_in(
     }
     // `true` gives a request that changes the schema or many rows an entry of its own.
     let (parts, results) = drafter.draft_entries(base, &all, true, pause)?;
-    let mut draft = Draft { parts, count: 0 };
+    let mut draft = Draft { parts, follow_ups: Vec::new(), count: 0 };
     let logged = draft.logged();
     let logged_calls = requests[..logged].iter().filter_map(WriteRequest::session_request).count();
     draft.count = logged + results.len() - logged_calls;

@@ -62,6 +62,15 @@ impl WriteSender {
         self.append_with(None, payload);
     }
 
+    /// Records that the sender's command has written before, as its next request would.
+    pub(crate) fn mark_continuing(&mut self) {
+        if let Some((caller, command)) = self.caller_ids.as_ref().and_then(|id| id.split_once(".+"))
+            && let Ok(command) = u64::from_str_radix(command, 16)
+        {
+            self.caller_ids = Some(format!("{caller}.+{:x}", command | (1 << UNUSED_BITS)));
+        }
+    }
+
     /// Appends the trailer to `payload`. `baton` is the nonce of a request that continues a
     /// transaction.
     pub(crate) fn append_with(&self, baton: Option<u64>, payload: &mut Vec<u8>) {
@@ -227,5 +236,8 @@ mod tests {
             assert_ne!(parse(other).command, first.command, "{other}");
         }
         assert_eq!(CallerCommand { caller: 10, id: 1, continues: true }.to_string(), "a.+600");
+        let mut sender = WriteSender { caller_ids: Some("a.+400".into()), ..Default::default() };
+        sender.mark_continuing();
+        assert_eq!(sender.caller_ids.unwrap(), "a.+600");
     }
 }

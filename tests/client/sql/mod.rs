@@ -28,6 +28,8 @@ mod row_ids;
 #[cfg(test)]
 mod same_rows;
 #[cfg(test)]
+mod series;
+#[cfg(test)]
 mod shell_scripts;
 #[cfg(test)]
 mod untyped;

@@ -27,8 +27,8 @@ const PROGRESS_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// An entry whose changes are being sent to the peers.
 pub(super) struct DetachedUpload {
-    /// The encoded entry.
-    body: Vec<u8>,
+    /// The encoded entry, after the earlier entries of its series.
+    bodies: Vec<Vec<u8>>,
     ran: Vec<ExecutedRequest>,
     staged: Arc<StagedBody>,
     /// Receives the result of the transfer from the consensus thread.
@@ -44,7 +44,7 @@ pub(super) struct DetachedUpload {
 impl DetachedUpload {
     /// Starts sending an entry's changes. The entry is proposed once a majority holds them.
     pub(super) fn start(
-        body: Vec<u8>,
+        bodies: Vec<Vec<u8>>,
         ran: Vec<ExecutedRequest>,
         staged: StagedBody,
         events: &EventSender,
@@ -53,7 +53,7 @@ impl DetachedUpload {
         events.send(ConsensusEvent::ReplicateBody { sha256: staged.sha256().to_owned(), reply });
         let (staged, now) = (Arc::new(staged), os::now());
         Self {
-            body,
+            bodies,
             ran,
             staged,
             held,
@@ -87,8 +87,8 @@ impl DetachedUpload {
     }
 
     /// Returns what `start` was given.
-    pub(super) fn finish(self) -> (Vec<u8>, Vec<ExecutedRequest>, Arc<StagedBody>) {
-        (self.body, self.ran, self.staged)
+    pub(super) fn finish(self) -> (Vec<Vec<u8>>, Vec<ExecutedRequest>, Arc<StagedBody>) {
+        (self.bodies, self.ran, self.staged)
     }
 
     /// Whether the transfer has made no progress for too long.

@@ -5,7 +5,8 @@
 //! entry. A request that changes the schema or many rows gets an entry of its own. Callers get
 //! their response once the entry is committed and applied. The next batch normally waits for that
 //! too, but runs earlier, on top of the same draft, if it is large or urgent (see `can_run`).
-//! `writer::drafting` hands a batch to the engine's `Drafter`.
+//! `writer::drafting` hands a batch to the engine's `Drafter`, and `series` lets the statements of
+//! a script share a sync.
 //!
 //! There are two kinds of failure:
 //!
@@ -23,6 +24,7 @@ mod detaching;
 mod entry;
 mod first_pages;
 mod proposer;
+mod series;
 mod state_changes;
 mod transactions;
 mod write_hold;
@@ -200,6 +202,7 @@ impl Leader {
                     statements.payload.len(),
                     statements.batch.statements.len(),
                 ),
+                WriteKind::Call(request) if request.call.is_series => return false,
                 WriteKind::Call(call) if *position == 0 || call.read_at.is_none() => {
                     call.recorded_bytes
                 }
@@ -226,7 +229,11 @@ impl Leader {
         if requests.is_empty() {
             return false;
         }
-        let draft = match self.draft(store, space, &mut requests) {
+        let began = os::now();
+        let draft = self
+            .draft(store, space, &mut requests)
+            .and_then(|draft| self.continue_series(store, space, (&requests[0], began), draft));
+        let draft = match draft {
             Ok(draft) if requests[..draft.logged()].iter().all(WriteRequest::begin_commit) => draft,
             failed => {
                 self.fail_draft(store, space, requests, failed.err());
@@ -241,7 +248,7 @@ impl Leader {
         {
             self.transactions.keep_open(unlogged);
         }
-        if let Err((requests, fault)) = self.proposer.propose_draft(store, requests, draft.parts) {
+        if let Err((requests, fault)) = self.proposer.propose_draft(store, requests, draft) {
             self.refuse_first(store, space, requests, &fault);
         }
         is_cut_short

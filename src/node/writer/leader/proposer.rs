@@ -20,7 +20,7 @@ use crate::node::proposals::{ExecutedBatch, ExecutedRequest, Proposal, ReplyTo};
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::shared::SharedState;
 use crate::node::write_request::WriteRequest;
-use crate::node::writer::drafting::needs_body;
+use crate::node::writer::drafting::{Draft, needs_body};
 use crate::node::writer::store::Store;
 use crate::replication::command::{Command, Stamp, Work};
 use crate::replication::raft::Term;
@@ -115,43 +115,57 @@ impl Proposer {
         self.required_term = depends_on_state.then_some(term);
     }
 
-    /// Proposes an entry for each of the one or two parts of a draft. If their changes cannot be
-    /// stored, discards the draft and returns the requests.
+    /// Proposes an entry for each part of a draft. If their changes cannot be stored, discards the
+    /// draft and returns the requests.
     pub(super) fn propose_draft(
         &mut self,
         store: &mut Store,
         mut requests: Vec<WriteRequest>,
-        mut parts: Vec<Drafted>,
+        Draft { mut parts, follow_ups, .. }: Draft,
     ) -> Result<(), (Vec<WriteRequest>, Fault)> {
         let Some(drafted) = parts.pop() else { return Ok(()) };
-        // Only one entry at a time can wait for its detached body, so the first part stores its
+        // Only one entry at a time can wait for its detached body, so the earlier parts store their
         // changes inline.
-        let before =
-            parts.pop().map(|before| before.all_changes().map(|changes| (before, changes)));
-        let (before, location) = match (before.transpose(), store_changes(store, &drafted)) {
-            (Ok(before), Ok(location)) => (before, location),
+        let inline: io::Result<Vec<_>> = parts.iter().map(Drafted::all_changes).collect();
+        let (inline, location) = match (inline, store_changes(store, &drafted)) {
+            (Ok(inline), Ok(location)) => (inline, location),
             (Err(error), _) | (_, Err(error)) => {
                 store.discard_draft();
                 return Err((requests, Fault::unwritable(&error)));
             }
         };
-        if let Some((before, changes)) = before {
-            let requests = requests.drain(..before.applied.len()).collect();
-            let (body, ran) = encode_entry(requests, before, &ChangesLocation::Inline(changes));
-            self.propose(body, ran, None);
+        let is_series = !follow_ups.is_empty();
+        requests.extend(follow_ups);
+        let (mut bodies, mut ran) = (Vec::new(), Vec::new());
+        for (part, changes) in parts.into_iter().zip(inline) {
+            let requests = requests.drain(..part.applied.len()).collect();
+            let (body, own) = encode_entry(requests, part, &ChangesLocation::Inline(changes));
+            if is_series {
+                bodies.push(body);
+                ran.extend(own);
+            } else {
+                self.propose(vec![body], own, None);
+            }
         }
-        let (body, mut ran) = encode_entry(requests, drafted, &location);
+        let (body, own) = encode_entry(requests, drafted, &location);
+        bodies.push(body);
+        ran.extend(own);
+        if is_series {
+            for follow_up in ran.split_off(1) {
+                ran[0].request.take_results_of(&follow_up.request);
+            }
+        }
         if planted(InjectedBug::CommitAnsweredEarly) {
             let commits = ran.extract_if(.., |ran| ran.request.continues());
             commits.for_each(|ran| ran.request.answer_without_entry());
         }
         match location {
-            ChangesLocation::Inline(_) => self.propose(body, ran, None),
+            ChangesLocation::Inline(_) => self.propose(bodies, ran, None),
             ChangesLocation::InBody(staged) => {
                 // Make the requests killable again, because on a slow link the transfer blocks
                 // other writes for a long time.
                 ran.iter().for_each(|ran| ran.request.cancel_commit(WorkPhase::Writing));
-                self.upload = Some(DetachedUpload::start(body, ran, staged, &self.events));
+                self.upload = Some(DetachedUpload::start(bodies, ran, staged, &self.events));
             }
         }
         Ok(())
@@ -160,7 +174,7 @@ impl Proposer {
     /// Proposes an entry without pages, for the requests in `ran`.
     pub(super) fn propose_work(&mut self, work: Work, ran: Vec<ExecutedRequest>) {
         self.has_proposed_state |= matches!(work, Work::State(_));
-        self.propose(Command { stamp: Stamp::default(), work }.encode(&[]), ran, None);
+        self.propose(vec![Command { stamp: Stamp::default(), work }.encode(&[])], ran, None);
     }
 
     /// Proposes the large entry once a majority holds its changes. Returns its requests if the
@@ -180,35 +194,43 @@ impl Proposer {
             Ok(true) => None,
             Err(error) => Some(UploadFailure::Refused(error)),
         };
-        let (body, ran, staged) = self.upload.take()?.finish();
+        let (bodies, ran, staged) = self.upload.take()?.finish();
         let Some(failure) = failure else {
-            self.propose(body, ran, Some(staged));
+            self.propose(bodies, ran, Some(staged));
             return None;
         };
         Some((ran.into_iter().map(|ran| ran.request).collect(), failure))
     }
 
-    /// Proposes the encoded entry `body`. `staged` is its detached body, if it has one.
+    /// Proposes the encoded entries `bodies`, of which Raft accepts all or none. The requests in
+    /// `ran` wait for the last one, and `staged` is its detached body, if it has one.
     fn propose(
         &mut self,
-        body: Vec<u8>,
+        bodies: Vec<Vec<u8>>,
         ran: Vec<ExecutedRequest>,
         staged: Option<Arc<StagedBody>>,
     ) {
-        let mut command = Command::decode(&body).expect("it was just encoded");
         // Use the current time, because no reader has seen these changes yet, and so the historical
         // state at an earlier time must not include them.
-        command.stamp.unix_milliseconds = self.next_stamp().unix_milliseconds;
+        let now = self.next_stamp().unix_milliseconds;
         ran.iter().for_each(|ran| ran.request.end_flight(&self.shared));
-        let _memory = memory::work().record(ran.iter().map(ExecutedRequest::bytes).sum());
         let ticket_terms = ran.iter().filter_map(|ran| ran.request.ticket_term());
         let required_term = ticket_terms.chain(self.required_term).min();
-        let under_way = Some(Arc::clone(&self.in_flight));
-        let batch = ExecutedBatch { ran, under_way, required_term, is_outdated: false, _memory };
         // Keep a reference, so that a refused entry's file is not deleted under the consensus lock.
         let _kept = staged.as_ref().map(Arc::clone);
-        let (reply, allowance) = (ReplyTo::Each(batch), Allowance::Reserve);
-        self.consensus.propose(Proposal { command, body, reply, staged, allowance });
+        let (count, mut of_last) = (bodies.len(), Some((ran, staged)));
+        let proposal = |(number, body): (usize, Vec<u8>)| {
+            let mut command = Command::decode(&body).expect("it was just encoded");
+            command.stamp.unix_milliseconds = now;
+            let (ran, staged) = of_last.take_if(|_| number == count).unwrap_or_default();
+            let _memory = memory::work().record(ran.iter().map(ExecutedRequest::bytes).sum());
+            let under_way = Some(Arc::clone(&self.in_flight));
+            let batch =
+                ExecutedBatch { ran, under_way, required_term, is_outdated: false, _memory };
+            let (reply, allowance) = (ReplyTo::Each(batch), Allowance::Reserve);
+            Proposal { command, body, reply, staged, allowance }
+        };
+        self.consensus.propose((1..).zip(bodies).map(proposal).collect());
     }
 }
 
