@@ -237,9 +237,9 @@ impl Authorizer {
         lock(&self.schema).version()
     }
 
-    /// See [`SchemaSummary::only_adds_to`].
-    pub(in crate::engine) fn schema_only_adds_to(&self, version: i32) -> bool {
-        lock(&self.schema).only_adds_to(version)
+    /// See [`SchemaSummary::needs_reload_since`].
+    pub(in crate::engine) fn needs_reload_since(&self, version: i32) -> bool {
+        lock(&self.schema).needs_reload_since(version)
     }
 
     /// Makes SQLite reload the schema and reconnect the virtual tables, as a new connection does.

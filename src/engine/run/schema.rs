@@ -35,14 +35,15 @@ const HAS_VIEW: &str =
 /// The facts about one version of the schema.
 #[derive(Clone, Default)]
 pub(in crate::engine) struct SchemaSummary {
-    /// The version that was last read completely, up to the current one. The schema has only gained
-    /// independent objects in between. `None` before the schema is read.
+    /// The latest versions, between which no change needs a reload: SQLite has left the connection
+    /// with the schema that a new one would load. `None` before the schema is read.
     versions: Option<RangeInclusive<i32>>,
     /// The id that the next row of `sqlite_schema` gets, if that is predictable.
     next_row: Option<i64>,
     /// How the names of each virtual table's shadow tables begin, in lower case.
     shadow_prefixes: Vec<String>,
     has_views: bool,
+    has_statistics: bool,
     pub(super) has_virtual_tables: bool,
     pub(super) has_like_in_index: bool,
     /// Whether a foreign key may be checked only at the commit.
@@ -92,14 +93,23 @@ impl SchemaSummary {
 
     /// Returns the summary of the connection's schema, which now has this `version`.
     pub(super) fn updated(self, connection: &Connection, version: i32) -> Result<Self> {
-        if let (Some(versions), Some(first_row)) = (&self.versions, self.next_row)
-            && versions.end().checked_add(1) == Some(version)
+        let versions = match &self.versions {
+            Some(old) if old.end().checked_add(1) == Some(version) => Some(*old.start()..=version),
+            _ => return Self::read(connection),
+        };
+        if let Some(first_row) = self.next_row
             && self.has_gained_independent(connection, first_row)?
         {
-            let versions = Some(*versions.start()..=version);
             return Self { versions, ..self }.with_rows(connection, first_row);
         }
-        Self::read(connection)
+        let read = Self::read(connection)?;
+        Ok(if self.is_plain() && read.is_plain() { Self { versions, ..read } } else { read })
+    }
+
+    /// Whether SQLite remembers nothing that a DROP or an ALTER could outdate, which would be the
+    /// columns of a view, the state of a virtual table, or the query planner's statistics.
+    fn is_plain(&self) -> bool {
+        !(self.has_views || self.has_virtual_tables || self.has_statistics)
     }
 
     /// Whether there are rows from `first_row` on, and none of them involves a virtual table, the
@@ -130,6 +140,7 @@ impl SchemaSummary {
             connection.query_row(HAS_DEFERRED, [first_row], |row| row.get::<_, bool>(0))?;
         self.has_views |=
             connection.query_row(HAS_VIEW, [first_row], |row| row.get::<_, bool>(0))?;
+        self.has_statistics = connection.table_exists(Some("main"), "sqlite_stat1")?;
         self.key_tables = keys::tables(connection)?;
         let last_row = "SELECT ifnull(max(rowid), 0) FROM main.sqlite_schema";
         self.next_row =
@@ -141,9 +152,10 @@ impl SchemaSummary {
         self.versions.as_ref().map(|versions| *versions.end())
     }
 
-    /// Whether the schema has at most gained independent objects since it had this `version`.
-    pub(super) fn only_adds_to(&self, version: i32) -> bool {
-        self.versions.as_ref().is_some_and(|versions| versions.contains(&version))
+    /// Whether the changes since this `version` may have left the connection with another schema
+    /// than a new one would load.
+    pub(super) fn needs_reload_since(&self, version: i32) -> bool {
+        self.versions.as_ref().is_none_or(|versions| !versions.contains(&version))
     }
 
     pub(in crate::engine) fn has_shadow(&self, table: &str) -> bool {
@@ -259,6 +271,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_drop_or_an_alter_needs_a_reload_only_with_views_virtual_tables_or_statistics() {
+        for (other, change, needs_reload) in [
+            ("", "DROP TABLE t", false),
+            ("", "DROP INDEX i", false),
+            ("", "ALTER TABLE t RENAME TO u", false),
+            ("", "DROP INDEX i; DROP TABLE t", true),
+            ("CREATE VIEW v AS SELECT * FROM t", "DROP TABLE t", true),
+            ("CREATE VIRTUAL TABLE pages USING dbstat", "DROP TABLE pages", true),
+            ("ANALYZE", "DROP INDEX i", true),
+            ("ANALYZE", "DROP TABLE sqlite_stat1", true),
+        ] {
+            let connection = Connection::open_in_memory().unwrap();
+            let schema = "CREATE TABLE t(a); CREATE INDEX i ON t(a) WHERE a LIKE 'x'";
+            connection.execute_batch(&format!("{schema}; {other}")).unwrap();
+            let summary = SchemaSummary::read(&connection).unwrap();
+            let before = summary.version().unwrap();
+            connection.execute_batch(change).unwrap();
+            let summary = summary.updated(&connection, version(&connection).unwrap()).unwrap();
+            assert_eq!(summary.needs_reload_since(before), needs_reload, "{other}; {change}");
+            let read = SchemaSummary::read(&connection).unwrap();
+            assert_eq!(summary.has_like_in_index, read.has_like_in_index, "{other}; {change}");
+        }
+    }
+
+    #[test]
     fn a_summary_reads_the_whole_schema_unless_independent_objects_were_added() {
         let connection = Connection::open_in_memory().unwrap();
         let mut summary = SchemaSummary::read(&connection).unwrap();
@@ -288,7 +325,7 @@ mod tests {
             let before = summary.version().unwrap();
             connection.execute_batch(sql).unwrap();
             summary = summary.updated(&connection, version(&connection).unwrap()).unwrap();
-            assert_eq!(summary.only_adds_to(before), is_added, "{sql}");
+            assert_eq!(summary.needs_reload_since(before), !is_added, "{sql}");
             let facts = |of: SchemaSummary| {
                 let flags = [of.has_virtual_tables, of.has_like_in_index, of.has_deferred_keys];
                 (of.version(), of.next_row, flags, of.has_views, of.key_tables, of.shadows)

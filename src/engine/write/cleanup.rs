@@ -1,8 +1,8 @@
 //! Restores the write connection after a request, so that the next request finds no trace of it.
 //!
-//! Most requests leave nothing behind. After a schema change other than a plain CREATE, the schema
-//! is loaded again. After a temporary object or a setting that cannot be undone, the connection is
-//! replaced.
+//! Most requests leave nothing behind. After a schema change that may affect a view, a virtual
+//! table or the query planner's statistics, the schema is loaded again. After a temporary object or
+//! a setting that cannot be undone, the connection is replaced.
 
 use super::destination::WriteDestination;
 use super::runner::StatementRunner;
@@ -74,13 +74,13 @@ impl ConnectionCleanup {
     }
 
     /// Reloads a changed schema, because the connection that changed a schema would otherwise plan
-    /// queries differently from a connection that loads it. Most CREATE statements leave no such
+    /// queries differently from a connection that loads it. Most statements leave no such
     /// difference, and a reload after each would dominate the time of a migration.
     fn load_new_schema(&mut self, writer: &WriteConnection) -> rusqlite::Result<()> {
         let WriteConnection { connection, authorizer, .. } = writer;
         authorizer.refresh_schema(connection)?;
         let before = std::mem::replace(&mut self.schema_version, authorizer.schema_version());
-        if before.is_some_and(|before| authorizer.schema_only_adds_to(before)) {
+        if before.is_some_and(|before| !authorizer.needs_reload_since(before)) {
             return Ok(());
         }
         authorizer.forget_schema(connection)?;
