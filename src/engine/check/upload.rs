@@ -17,6 +17,7 @@ use super::load::{LoadError, Pack};
 use crate::common::os::{self, SpaceSource};
 use crate::common::text::{self, Malformed, Utf8};
 use crate::common::util::streams;
+use crate::engine::export::decompress::decompress;
 use crate::engine::files::header::{DatabaseHeader, HEADER_BYTES, MAGIC_PREFIX};
 use crate::engine::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
 use crate::engine::sql::decoder::{Decoder, ENCODING_ADVICE, TAIL_BYTES};
@@ -97,7 +98,23 @@ pub struct Upload<'a> {
 
 impl<'a> Upload<'a> {
     /// Reads the start of `source`, detects its format, and validates a database's header.
-    pub fn new(mut source: impl Read + 'a, space: Room) -> Result<Self, LoadError> {
+    pub fn new(source: impl Read + 'a, space: Room) -> Result<Self, LoadError> {
+        Self::open(source, space, |packed| {
+            Box::new(MultiGzDecoder::new(BufReader::with_capacity(READ_BYTES, packed)))
+        })
+    }
+
+    /// Like [`Self::new`], but decompresses our own gzip on several threads. That reads far ahead,
+    /// so it is not for a sender who waits to learn whether the header is accepted.
+    pub(crate) fn from_stored(source: impl Read + 'a, space: Room) -> Result<Self, LoadError> {
+        Self::open(source, space, |packed| Box::new(decompress(packed)))
+    }
+
+    fn open(
+        mut source: impl Read + 'a,
+        space: Room,
+        gunzip: fn(Box<dyn Read + 'a>) -> Box<dyn Read + 'a>,
+    ) -> Result<Self, LoadError> {
         let source_error = Arc::new(Mutex::new(None));
         let saved_error = Arc::clone(&source_error);
         let mut source = streams::from_fn(move |buffer| {
@@ -110,9 +127,7 @@ impl<'a> Upload<'a> {
         let pack = detect_compression(&magic);
         let source = Cursor::new(magic).chain(source);
         let source: Box<dyn Read + 'a> = match pack {
-            Some(Pack::Gzip) => {
-                Box::new(MultiGzDecoder::new(BufReader::with_capacity(READ_BYTES, source)))
-            }
+            Some(Pack::Gzip) => gunzip(Box::new(source)),
             Some(Pack::Zstd) => {
                 let source = BufReader::with_capacity(READ_BYTES, source);
                 let mut decoder =

@@ -9,13 +9,14 @@
 //! | `dump` | streams a snapshot as SQL text |
 //! | `delta` | the blocks in which two files differ |
 //! | `previous` | reads the database that the last load replaced |
-//! | `compress` | parallel gzip |
+//! | `compress`, `decompress` | parallel gzip |
 //! | `pipe` | connects a producer thread to the reader of an export |
 //! | `start` | the metadata that point-in-time recovery needs about a base backup |
 //! | `stored_record` | the header, owner and mode of a protected file, as a target stores them |
 
 pub mod compress;
 pub mod copy;
+pub(crate) mod decompress;
 pub mod delta;
 pub mod dump;
 pub mod pages;

@@ -147,7 +147,8 @@ fn unpack(
     let failed = |error: io::Error| local(durable::at(path, &error).to_string());
     let dir = path.parent().map_or_default(PathBuf::from);
     let reserve = crate::common::os::margin(&dir, FREE_BYTES_MIN);
-    let mut upload = Upload::new(packed, Room { folder: dir, reserve, source: space.clone() })?;
+    let room = Room { folder: dir, reserve, source: space.clone() };
+    let mut upload = Upload::from_stored(packed, room)?;
     if upload.kind() != Kind::Database {
         let detail =
             if upload.kind() == Kind::Empty { ", but empty: nothing was loaded" } else { "" };
