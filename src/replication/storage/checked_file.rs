@@ -11,7 +11,9 @@
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex, Weak};
+use std::sync::{
+    Arc, LazyLock, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
 
 use super::space_claim;
 use crate::common::disk::durable;
@@ -43,7 +45,7 @@ const SECTOR_LENGTH: u64 = 512;
 type FileId = (u64, u64);
 
 /// The registry of named files, in which `CheckedFile::find` looks them up.
-static NAMED: Mutex<Vec<(FileId, Weak<Mutex<CheckedBlocks>>)>> = Mutex::new(Vec::new());
+static NAMED: Mutex<Vec<(FileId, Weak<RwLock<CheckedBlocks>>)>> = Mutex::new(Vec::new());
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -51,9 +53,10 @@ static NAMED: Mutex<Vec<(FileId, Weak<Mutex<CheckedBlocks>>)>> = Mutex::new(Vec:
 )]
 pub(crate) struct TemporaryDamage(pub(crate) PathBuf);
 
-/// A handle to a checksummed temporary file. Clones share the file.
+/// A handle to a checksummed temporary file. Clones share the file, and can read whole blocks at
+/// the same time.
 #[derive(Clone, Debug)]
-pub(crate) struct CheckedFile(Arc<Mutex<CheckedBlocks>>);
+pub(crate) struct CheckedFile(Arc<RwLock<CheckedBlocks>>);
 
 /// Reads a [`CheckedFile`] from its start.
 #[derive(Debug)]
@@ -69,7 +72,7 @@ struct CheckedBlocks {
     length: u64,
     sums: Vec<u32>,
     /// The checksums of the blocks beyond the first `SUMS_IN_MEMORY`.
-    further_sums: Option<Box<Self>>,
+    further_sums: Option<Box<Mutex<Self>>>,
     /// A cache of the last block that was partly read or written: its number and its contents.
     partial: Option<(u64, Vec<u8>)>,
     /// Paces the writeback, so that little data is waiting for a slow device. `None` for an unnamed
@@ -80,7 +83,7 @@ struct CheckedBlocks {
 impl CheckedFile {
     /// Creates a file that disappears when it is closed.
     pub(crate) fn unnamed(dir: &Path) -> io::Result<Self> {
-        Ok(Self(Arc::new(Mutex::new(CheckedBlocks::unnamed(dir)?))))
+        Ok(Self(Arc::new(RwLock::new(CheckedBlocks::unnamed(dir)?))))
     }
 
     /// Creates a named file, which [`Self::find`] can look up as long as a handle exists. The
@@ -102,15 +105,15 @@ impl CheckedFile {
         for number in 0..blocks.length.div_ceil(BLOCK_LENGTH) {
             let (mut block, at) = ([0; BLOCK_BYTES], number * BLOCK_LENGTH);
             blocks.file.read_exact_at(&mut block[..blocks.bytes_from(at).min(BLOCK_BYTES)], at)?;
-            blocks.set_sum(number, sum(&block))?;
+            blocks.set_sums(number, &block)?;
         }
-        Ok(Self(Arc::new(Mutex::new(blocks))))
+        Ok(Self(Arc::new(RwLock::new(blocks))))
     }
 
     fn named(mut blocks: CheckedBlocks) -> io::Result<Self> {
         blocks.behind = Some(WriteBehind::default());
         let meta = blocks.file.metadata()?;
-        let (blocks, mut registry) = (Arc::new(Mutex::new(blocks)), os::lock(&NAMED));
+        let (blocks, mut registry) = (Arc::new(RwLock::new(blocks)), os::lock(&NAMED));
         registry.retain(|(_, other)| other.strong_count() > 0);
         registry.push(((meta.dev(), meta.ino()), Arc::downgrade(&blocks)));
         Ok(Self(blocks))
@@ -130,39 +133,64 @@ impl CheckedFile {
 
     /// Checks every block.
     pub(crate) fn verify(&self) -> io::Result<()> {
-        os::lock(&self.0).partial = None;
-        let (mut reader, mut chunk) = (self.reader(), vec![0; CHUNK_BYTES]);
-        while reader.read(&mut chunk)? > 0 {}
+        self.verify_with(|_, _| Ok(()))
+    }
+
+    /// Checks every block, and passes the whole content to `visit` in chunks, each with its offset.
+    pub(crate) fn verify_with(
+        &self,
+        mut visit: impl FnMut(u64, &mut [u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.blocks_mut().partial = None;
+        let (mut at, mut chunk) = (0, vec![0; CHUNK_BYTES]);
+        while let count @ 1.. = self.read_at(&mut chunk, at)? {
+            visit(at, &mut chunk[..count])?;
+            at += count as u64;
+        }
         Ok(())
     }
 
     pub(crate) fn length(&self) -> u64 {
-        os::lock(&self.0).length
+        self.blocks().length
     }
 
     /// The disk space that the file occupies, which excludes holes.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        let meta = os::lock(&self.0).file.metadata();
+        let meta = self.blocks().file.metadata();
         meta.map_or(0, |meta| meta.blocks().saturating_mul(SECTOR_LENGTH))
     }
 
     /// Reads until `into` is full or the file ends. Returns the number of bytes read.
     pub(crate) fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
-        os::lock(&self.0).read_at(into, at)
+        if at.is_multiple_of(BLOCK_LENGTH) && into.len().is_multiple_of(BLOCK_BYTES) {
+            let blocks = self.blocks();
+            if into.len() <= blocks.bytes_from(at) {
+                return blocks.read_blocks(at / BLOCK_LENGTH, into).map(|()| into.len());
+            }
+        }
+        self.blocks_mut().read_at(into, at)
     }
 
     /// Writes `bytes` at the offset `at`. Holes read as zeros. After an error, the bytes outside
     /// the written range are unchanged.
     pub(crate) fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        os::lock(&self.0).write_at(bytes, at)
+        self.blocks_mut().write_at(bytes, at)
     }
 
     pub(crate) fn set_length(&self, length: u64) -> io::Result<()> {
-        os::lock(&self.0).set_length(length)
+        self.blocks_mut().set_length(length)
     }
 
     pub(crate) fn reader(&self) -> CheckedReader {
         CheckedReader { file: self.clone(), at: 0 }
+    }
+
+    fn blocks(&self) -> RwLockReadGuard<'_, CheckedBlocks> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn blocks_mut(&self) -> RwLockWriteGuard<'_, CheckedBlocks> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -260,7 +288,7 @@ impl CheckedBlocks {
 
     /// Reads and verifies whole blocks. The part of `into` beyond the end of the file is left
     /// unchanged.
-    fn read_blocks(&mut self, first: u64, into: &mut [u8]) -> io::Result<()> {
+    fn read_blocks(&self, first: u64, into: &mut [u8]) -> io::Result<()> {
         let at = first * BLOCK_LENGTH;
         let count = into.len().min(self.bytes_from(at));
         let mut is_intact = match self.file.read_exact_at(&mut into[..count], at) {
@@ -316,13 +344,12 @@ impl CheckedBlocks {
         if chunk.len() >= BLOCK_BYTES {
             self.partial = None;
             self.file.write_all_at(chunk, at)?;
-            let mut blocks = (first..).zip(chunk.chunks(BLOCK_BYTES));
-            return blocks.try_for_each(|(number, block)| self.set_sum(number, sum(block)));
+            return self.set_sums(first, chunk);
         }
         let mut block = self.take_block(first)?;
         self.file.write_all_at(chunk, at)?;
         block[clamped(at % BLOCK_LENGTH)..][..chunk.len()].copy_from_slice(chunk);
-        self.set_sum(first, sum(&block))?;
+        self.set_sums(first, &block)?;
         self.partial = Some((first, block));
         Ok(())
     }
@@ -332,34 +359,42 @@ impl CheckedBlocks {
         if length < self.length && !length.is_multiple_of(BLOCK_LENGTH) {
             let mut last = self.take_block(blocks - 1)?;
             last[clamped(length % BLOCK_LENGTH)..].fill(0);
-            self.set_sum(blocks - 1, sum(&last))?;
+            self.set_sums(blocks - 1, &last)?;
         }
         self.file.set_len(length)?;
         (self.length, self.partial) = (length, None);
         self.sums.truncate(clamped(blocks));
         let further = further_offset(blocks).unwrap_or(0);
-        self.further_sums.iter_mut().try_for_each(|sums| sums.set_length(further))
+        self.further_sums.iter().try_for_each(|sums| os::lock(sums).set_length(further))
     }
 
-    fn sum_of(&mut self, block: u64) -> io::Result<u32> {
-        let (Some(at), Some(further)) = (further_offset(block), &mut self.further_sums) else {
+    fn sum_of(&self, block: u64) -> io::Result<u32> {
+        let (Some(at), Some(further)) = (further_offset(block), &self.further_sums) else {
             return Ok(self.sums.get(clamped(block)).copied().unwrap_or(0));
         };
         let mut bytes = [0; size_of::<u32>()];
-        further.read_at(&mut bytes, at).map(|_| u32::from_ne_bytes(bytes))
+        os::lock(further).read_at(&mut bytes, at).map(|_| u32::from_ne_bytes(bytes))
     }
 
-    fn set_sum(&mut self, block: u64, sum: u32) -> io::Result<()> {
-        let Some(at) = further_offset(block) else {
-            self.sums.resize(self.sums.len().max(clamped(block) + 1), 0);
-            self.sums[clamped(block)] = sum;
+    /// Records the checksums of whole blocks, from the block `first` on.
+    fn set_sums(&mut self, first: u64, blocks: &[u8]) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        for (number, sum) in (clamped(first)..).zip(blocks.chunks(BLOCK_BYTES).map(sum)) {
+            if number < SUMS_IN_MEMORY {
+                self.sums.resize(self.sums.len().max(number + 1), 0);
+                self.sums[number] = sum;
+            } else {
+                bytes.extend(sum.to_ne_bytes());
+            }
+        }
+        if bytes.is_empty() {
             return Ok(());
-        };
+        }
         let further = match &mut self.further_sums {
             Some(further) => further,
-            none => none.insert(Box::new(Self::unnamed(&self.dir)?)),
+            none => none.insert(Box::new(Mutex::new(Self::unnamed(&self.dir)?))),
         };
-        further.write_at(&sum.to_ne_bytes(), at)
+        os::lock(further).write_at(&bytes, further_offset(first).unwrap_or(0))
     }
 }
 
@@ -398,6 +433,21 @@ mod tests {
             }
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "only the plain file is left");
+    }
+
+    #[test]
+    fn whole_blocks_are_read_while_another_thread_is_reading() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = CheckedFile::unnamed(dir.path()).unwrap();
+        let content = Vec::from_iter((0..=250).cycle().take(2 * SUMS_IN_MEMORY * BLOCK_BYTES));
+        file.write_at(&content, 0).unwrap();
+        let (other, mut read) = (file.clone(), vec![0; content.len()]);
+        let (sender, receiver) = crossbeam_channel::bounded(1);
+        let _reading = file.blocks();
+        os::spawn("test", move || sender.send(other.read_at(&mut read, 0).map(|_| read)).is_ok())
+            .unwrap();
+        let read = receiver.recv_timeout(std::time::Duration::from_mins(3)).unwrap().unwrap();
+        assert!(read == content, "the same bytes come out");
     }
 
     #[test]
