@@ -6,6 +6,7 @@
 //! error, and never in a panic.
 
 use std::io;
+use std::ops::Range;
 
 use self::BtreeError::Unusual;
 use super::files::header::HEADER_BYTES;
@@ -151,11 +152,13 @@ impl BtreePage {
             _ => Err(Unusual),
         };
         let pointers = self.pointers()?;
-        let mut used = Vec::with_capacity(pointers.len());
+        // The offset 0 stands for 65,536.
+        let content = (short(self.start + 5)? + 0xffff) % 0x1_0000 + 1;
+        let mut area = ContentArea::new(content..self.bytes.len());
         for pointer in pointers {
             let at = u16::from_be_bytes(*pointer).into();
             // A cell is at least as large as the header of a free block.
-            used.push((at, self.cell_end(at).ok_or(Unusual)?.max(at + 4)));
+            area.claim(at..self.cell_end(at).ok_or(Unusual)?.max(at + 4))?;
         }
         let mut block = short(self.start + 1)?;
         while block != 0 {
@@ -164,23 +167,16 @@ impl BtreePage {
             if end < block + 4 || next != 0 && next < end + 4 {
                 return Err(Unusual);
             }
-            used.push((block, end));
+            area.claim(block..end)?;
             block = next;
         }
-        used.sort_unstable_by_key(|(start, _)| *start);
-        // The offset 0 stands for 65,536.
-        let content = (short(self.start + 5)? + 0xffff) % 0x1_0000 + 1;
-        let (mut last_end, mut fragments) = (content, 0);
-        for (start, end) in used.into_iter().chain([(self.bytes.len(), 0)]) {
-            fragments += start.checked_sub(last_end).ok_or(Unusual)?;
-            last_end = end;
-        }
         let pointers_end = self.start + if self.is_leaf() { 8 } else { 12 } + 2 * pointers.len();
-        let is_right =
-            pointers_end <= content && fragments == usize::from(self.bytes[self.start + 7]);
-        if is_right { Ok(()) } else { Err(Unusual) }
+        let fragments = usize::from(self.bytes[self.start + 7]);
+        let is_filled = content + area.claimed_bytes + fragments == self.bytes.len();
+        if pointers_end <= content && is_filled { Ok(()) } else { Err(Unusual) }
     }
 
+    #[inline(always)]
     fn cell_end(&self, at: usize) -> Option<usize> {
         if self.kind() == TABLE_INTERIOR {
             let mut rest = self.bytes.get(at + 4..)?;
@@ -209,6 +205,39 @@ impl BtreePage {
         let overflow_bytes = bytes - local.len();
         let first_overflow = if overflow_bytes == 0 { 0 } else { number_at(rest, 0).ok()? };
         Some(BtreeCell { rowid, local, size_field, overflow_bytes, first_overflow })
+    }
+}
+
+/// The part of a page that holds its cells and free blocks.
+struct ContentArea {
+    bounds: Range<usize>,
+    /// A bit for each byte of the page. That is much faster than sorting the cells of an index.
+    claimed: Vec<u64>,
+    claimed_bytes: usize,
+}
+
+impl ContentArea {
+    fn new(bounds: Range<usize>) -> Self {
+        Self { claimed: vec![0; bounds.end.div_ceil(64)], bounds, claimed_bytes: 0 }
+    }
+
+    /// Fails if one of these bytes is outside the area, or has been claimed before.
+    #[inline(always)]
+    fn claim(&mut self, Range { mut start, end }: Range<usize>) -> Result<(), BtreeError> {
+        if start < self.bounds.start || end > self.bounds.end {
+            return Err(Unusual);
+        }
+        while start < end {
+            let count = (end - start).min(64 - start % 64);
+            let (word, bits) = (&mut self.claimed[start / 64], u64::MAX >> (64 - count));
+            if *word & (bits << (start % 64)) != 0 {
+                return Err(Unusual);
+            }
+            *word |= bits << (start % 64);
+            self.claimed_bytes += count;
+            start += count;
+        }
+        Ok(())
     }
 }
 
@@ -248,4 +277,27 @@ fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usize {
     let local_min = (usable - 12) * 32 / 255 - 23;
     let local = local_min + (bytes - local_min) % (usable - 4);
     if local <= local_max { local } else { local_min }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_fails_exactly_if_it_overlaps_another_or_leaves_the_area() {
+        let edges = [0, 9, 10, 11, 63, 64, 65, 127, 128, 129, 199, 200, 201];
+        let ranges = edges.iter().flat_map(|start| edges.map(|end| *start..end));
+        let ranges = Vec::from_iter(ranges.filter(|range| !range.is_empty()));
+        let is_inside = |range: &&Range<usize>| range.start >= 10 && range.end <= 200;
+        for first in ranges.iter().filter(is_inside) {
+            for second in &ranges {
+                let mut area = ContentArea::new(10..200);
+                assert!(area.claim(first.clone()).is_ok(), "{first:?}");
+                assert_eq!(area.claimed_bytes, first.len());
+                let is_free = second.end <= first.start || second.start >= first.end;
+                let is_claimed = area.claim(second.clone()).is_ok();
+                assert_eq!(is_claimed, is_free && is_inside(&second), "{first:?} {second:?}");
+            }
+        }
+    }
 }
