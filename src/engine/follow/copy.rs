@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::Path;
 
+use sha2::{Digest as _, Sha256};
+
 use super::capture::{CHUNK_BYTES, PageSink};
 use super::error::FollowError;
 use super::hints::ChangeHints;
@@ -16,6 +18,7 @@ use super::sums::{PageSum, PageSums};
 use super::view::{FileView, normalise};
 use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::os;
+use crate::common::util::hex;
 use crate::common::util::stop::Stop;
 use crate::engine::check::load::{self, LoadError};
 use crate::engine::export::start::{PagesDigest, Start};
@@ -42,6 +45,16 @@ pub(crate) struct WholeCopy {
     pub(crate) space_advice: &'static str,
 }
 
+/// The two hashes that the record of a full backup needs. Only the first covers the header's
+/// counters, so one cannot serve as both.
+#[derive(Clone)]
+pub(crate) struct CopyHashes {
+    /// The SHA-256 of the file, in hex.
+    pub(crate) sha256: String,
+    /// See [`Start::digest`].
+    digest: String,
+}
+
 impl WholeCopy {
     pub(crate) fn create(dir: &Path, min_free: u64) -> io::Result<Self> {
         let path = durable::temporary_path(&dir.join(format!("copy-{}", os::random_name())));
@@ -60,11 +73,6 @@ impl WholeCopy {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
-    }
-
-    /// Another handle to the file that [`Self::finish`] returns.
-    pub(crate) fn file(&self) -> CheckedFile {
-        self.file.clone()
     }
 
     /// Reads the copy as a database file with this header.
@@ -124,23 +132,39 @@ impl WholeCopy {
         load::check_structure(&self.path, stop.should_continue())
     }
 
+    /// Hashes the copy. In the same pass, it calls `visit` as [`Self::visit`] does.
+    pub(crate) fn hash(
+        &self,
+        stop: &Stop,
+        mut visit: impl FnMut(u32, &[u8]) -> io::Result<()>,
+    ) -> io::Result<CopyHashes> {
+        let (mut digest, mut sha256) =
+            (PagesDigest::default(), Sha256::new_with_prefix(self.header()?));
+        self.visit(stop, |first, pages| {
+            sha256.update(if first == 1 { &pages[HEADER_BYTES..] } else { pages });
+            digest.update(pages);
+            visit(first, pages)
+        })?;
+        Ok(CopyHashes { sha256: hex::encode(&sha256.finalize()), digest: digest.finish() })
+    }
+
     /// Removes the file's name. Returns the file, and the metadata with which log entries can be
     /// applied to it.
     pub(crate) fn finish(
         self,
         applied_state: &AppliedState,
-        stop: &Stop,
+        hashes: &CopyHashes,
     ) -> io::Result<(CheckedFile, Start)> {
-        let (mut digest, mut header) = (PagesDigest::default(), [0; HEADER_BYTES]);
-        self.visit(stop, |first, pages| {
-            if first == 1 {
-                header.copy_from_slice(&pages[..HEADER_BYTES]);
-            }
-            digest.update(pages);
-            io::Result::Ok(())
-        })?;
+        let mut header = self.header()?;
+        normalise(&mut header, self.pages);
         reset_counters(&mut header);
-        Ok((self.file, Start::new(applied_state, header, digest.finish())))
+        Ok((self.file, Start::new(applied_state, header, hashes.digest.clone())))
+    }
+
+    /// The header as it is stored.
+    fn header(&self) -> io::Result<[u8; HEADER_BYTES]> {
+        let mut header = [0; HEADER_BYTES];
+        self.file.reader().read_exact(&mut header).map(|()| header)
     }
 
     /// Fails unless the disk has space for this many more bytes.

@@ -17,10 +17,8 @@ use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::hex;
-use crate::common::util::stop::Stop;
 use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::follow::capture::Captured;
-use crate::engine::follow::copy::WholeCopy;
 use crate::engine::follow::delta::Delta;
 use crate::engine::follow::record::FileRecord;
 use crate::engine::follow::sums::{PageSum, PageSums};
@@ -126,19 +124,8 @@ impl EntryWriter {
         Ok((to, sha256))
     }
 
-    /// Records that `copy` replaces the database, and returns the checksums of its pages.
-    pub(super) fn write_load(
-        &self,
-        copy: &WholeCopy,
-        captured: &Captured,
-        stop: &Stop,
-    ) -> io::Result<PageSums> {
-        let mut sums = SumsWriter::create(&self.dir)?;
-        copy.visit(stop, |_, pages| {
-            pages
-                .chunks(captured.view.page_bytes as usize)
-                .try_for_each(|page| sums.push(PageSum::from_page(page)))
-        })?;
+    /// Records that `captured` replaces the database. `sums` has the checksums of all its pages.
+    pub(super) fn write_load(&self, sums: SumsWriter, captured: &Captured) -> io::Result<PageSums> {
         let (mut state, stamp) = self.next_state(captured);
         state.applied_state.chain = Some(stamp.seed);
         // The archive never stores the body of a load, so its name only has to be unique.

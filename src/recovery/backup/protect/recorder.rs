@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use super::entries::EntryWriter;
 use super::error::ProtectError;
-use super::journal::SavedState;
+use super::journal::{SavedState, SumsWriter};
 use super::judge::{Candidate, ChangeJudge, Difference};
 use super::past_states::PastStates;
 use crate::common::{duration, os};
 use crate::engine::follow::capture::{Captured, PageSink};
-use crate::engine::follow::copy::WholeCopy;
+use crate::engine::follow::copy::{CopyHashes, WholeCopy};
 use crate::engine::follow::delta::Delta;
 use crate::engine::follow::error::FollowError;
 use crate::engine::follow::sums::{PageSum, PageSums};
@@ -45,6 +45,8 @@ pub(super) struct RecordedCopy {
     pub(super) state: SavedState,
     /// The rows of each table, if the copy has been checked.
     pub(super) rows: Option<BTreeMap<String, u64>>,
+    /// Set for the copy of a load that a full backup will take.
+    pub(super) hashes: Option<CopyHashes>,
 }
 
 impl Recorder {
@@ -164,7 +166,7 @@ impl Recorder {
         self.finish_copy(copy, rows, &captured, &before).map(|recorded| (recorded, false))
     }
 
-    /// Checks a copy, and records that it replaces the database.
+    /// Checks a copy while its checksums are computed, and records that it replaces the database.
     fn record_load(
         &mut self,
         copy: WholeCopy,
@@ -175,11 +177,28 @@ impl Recorder {
         let difference = changed.as_ref().map_or(Difference::Unknown, Difference::TooLarge);
         let before = entries.state();
         let candidate = Candidate { captured, before: &before, difference };
-        let rows = judge.check(&candidate, &copy, &PastStates::new(&entries.dir))?;
+        let (dir, stop) = (&entries.dir, judge.stop.clone());
+        let (is_kept, page_bytes) = (!judge.options.is_one_of_many(), captured.view.page_bytes);
+        let scan = || {
+            let mut new_sums = SumsWriter::create(dir)?;
+            let add = |_: u32, pages: &[u8]| {
+                let mut pages = pages.chunks(page_bytes as usize);
+                pages.try_for_each(|page| new_sums.push(PageSum::from_page(page)))
+            };
+            let hashes = if is_kept {
+                Some(copy.hash(&stop, add)?)
+            } else {
+                copy.visit(&stop, add).map(|()| None)?
+            };
+            io::Result::Ok((new_sums, hashes))
+        };
+        let check = || judge.check(&candidate, &copy, &PastStates::new(dir));
+        let (rows, scanned) = os::join("hash", check, scan);
+        let (rows, (new_sums, hashes)) = (rows?, scanned?);
         // The old checksums must not outlive an error after the entry has been recorded.
         *sums = None;
-        *sums = Some(entries.write_load(&copy, captured, &judge.stop)?);
-        self.finish_copy(copy, Some(rows), captured, &before)
+        *sums = Some(entries.write_load(new_sums, captured)?);
+        Ok(RecordedCopy { hashes, ..self.finish_copy(copy, Some(rows), captured, &before)? })
     }
 
     fn finish_copy(
@@ -193,7 +212,7 @@ impl Recorder {
         if let Some(rows) = &rows {
             self.entries.write_check(state.applied_state.applied.index, rows.values().sum())?;
         }
-        self.finish(captured, before).map(|()| RecordedCopy { copy, state, rows })
+        self.finish(captured, before).map(|()| RecordedCopy { copy, state, rows, hashes: None })
     }
 
     /// Completes a round after which the last entry describes `captured`.

@@ -46,7 +46,7 @@ struct DailyCheck(Arc<ProtectedFile>, Box<dyn Fn() + Send>);
 impl Task for DailyCheck {
     fn turn(&mut self, _: &dyn Fn() -> bool) -> Duration {
         if self.0.is_check_due() {
-            if let Err(error) = self.0.checked_copy() {
+            if let Err(error) = self.0.check() {
                 log::warn!(
                     "the daily integrity check of {} has failed: {error}",
                     self.0.options.name()
@@ -217,7 +217,7 @@ impl RunningFile {
             }
             target.sync(&|| true)?;
             if source.is_check_due() {
-                source.checked_copy()?;
+                source.check()?;
                 send_log(status, keep_waiting).map_err(ProtectError::target)?;
             }
             // The next run would only begin this verification of a new backup again.

@@ -1,5 +1,6 @@
 //! Presents a protected file to the backups as their source.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,7 +21,6 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
 use crate::engine::follow::watcher::Waker;
-use crate::recovery::backends::hashing::digest;
 use crate::recovery::restore::format::sightings::{Approach, Sighting};
 use crate::recovery::source::{
     BackupSource, CheckedCopy, CopyError, DetachedBody, NotLeading, Source, SourceKind, WatchedFile,
@@ -139,25 +139,34 @@ impl ProtectedFile {
             && os::unix_milliseconds().abs_diff(checked.unix_ms) >= CHECK_EVERY_MS
     }
 
-    /// Returns a checked copy of the present state, or of the state after the last load.
-    pub(super) fn checked_copy(&self) -> Result<RecordedCopy, ProtectError> {
+    /// Checks the integrity of the present state, or of the state after the last load.
+    pub(super) fn check(&self) -> Result<(), ProtectError> {
+        self.check_copy(&self.take_copy()?).map(drop)
+    }
+
+    /// Returns a copy of the present state, or of the state after the last load.
+    fn take_copy(&self) -> Result<RecordedCopy, ProtectError> {
         let mut recorder = os::lock(&self.recorder);
         recorder.judge.check_accepted()?;
-        let mut recorded = match recorder.loaded.take() {
+        Ok(match recorder.loaded.take() {
             Some(loaded) => *loaded,
             None => self.look(&mut recorder, |recorder| recorder.record_copy(false))?.0,
-        };
-        // Later changes are recorded during the check.
-        drop(recorder);
-        if recorded.rows.is_none() {
-            let checked = recorded.copy.check(&self.stop);
-            let mut recorder = os::lock(&self.recorder);
-            let accepted = recorder.judge.accept(checked);
-            recorder.save_rejection()?;
-            let rows = recorded.rows.insert(accepted?).values().sum();
-            recorder.entries.write_check(recorded.state.applied_state.applied.index, rows)?;
+        })
+    }
+
+    /// Checks a copy, unless that is done, and returns the rows of its tables. Later changes are
+    /// recorded during the check.
+    fn check_copy(&self, recorded: &RecordedCopy) -> Result<BTreeMap<String, u64>, ProtectError> {
+        if let Some(rows) = &recorded.rows {
+            return Ok(rows.clone());
         }
-        Ok(recorded)
+        let checked = recorded.copy.check(&self.stop);
+        let mut recorder = os::lock(&self.recorder);
+        let accepted = recorder.judge.accept(checked);
+        recorder.save_rejection()?;
+        let (rows, entry) = (accepted?, recorded.state.applied_state.applied.index);
+        recorder.entries.write_check(entry, rows.values().sum())?;
+        Ok(rows)
     }
 
     /// Returns a copy of the state after `entry`, or of a later one.
@@ -171,16 +180,19 @@ impl ProtectedFile {
     }
 
     fn new_copy(&self) -> Result<CheckedCopy, CopyError> {
-        let recorded = self.checked_copy().map_err(|error| CopyError::File(error.to_string()));
+        let checked = self.take_copy().and_then(|recorded| {
+            let (RecordedCopy { copy, hashes, .. }, stop) = (&recorded, &self.stop);
+            let hash = || hashes.clone().map_or_else(|| copy.hash(stop, |_, _| Ok(())), Ok);
+            let (rows, hashes) = os::join("hash", || self.check_copy(&recorded), hash);
+            rows.map(|rows| (recorded, rows, hashes))
+        });
         (self.wake)();
-        let RecordedCopy { copy, state, rows } = recorded?;
-        // The digest of the pages omits the header's counters, so one hash cannot serve as both.
-        let (stored, stop) = (copy.file(), &self.stop);
-        let hash = || digest(&mut stored.reader(), stop);
-        let (finished, sha256) = os::join("hash", || copy.finish(&state.applied_state, stop), hash);
-        let ((file, mut start), sha256) = (finished?, sha256?);
+        let (RecordedCopy { copy, state, .. }, rows, hashes) =
+            checked.map_err(|error| CopyError::File(error.to_string()))?;
+        let hashes = hashes?;
+        let (file, mut start) = copy.finish(&state.applied_state, &hashes)?;
         start.file = state.record.as_ref().and_then(|record| StoredRecord::new(record, None));
-        let (tag, rows) = (state.tag(), rows.unwrap_or_default());
+        let (tag, sha256) = (state.tag(), hashes.sha256);
         Ok(CheckedCopy { file, sha256, tag, applied_state: state.applied_state, start, rows })
     }
 }
