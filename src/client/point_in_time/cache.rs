@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 
 use super::files::temp_dir_in;
-use super::state::StateInArchive;
+use super::state::{BuiltFile, StateInArchive};
 use crate::client::failure::Failure;
 use crate::client::input::inspect;
 use crate::client::input::local::OnBrokenIndex;
@@ -56,7 +56,7 @@ impl StateInArchive {
 
     /// Builds the state in a temporary directory inside `dir`, with indexes that our SQLite can use.
     fn build_for_queries(&self, dir: &Path) -> Result<(PathBuf, TempPath), Failure> {
-        let (file, temp_dir, protected) =
+        let BuiltFile { path: file, temp_dir, protected, .. } =
             self.build(dir, RestorePurpose::File, OnBrokenIndex::Refuse)?;
         if protected.is_some() {
             let _waiting = self.terminal.spinner("building the indexes");

@@ -20,6 +20,8 @@ pub(in crate::client) struct OutputFile<'a> {
     /// Whether the directory supports only sequential writes, as a mounted bucket does. It then
     /// gets a copy of a database that is built elsewhere.
     only_streams: bool,
+    /// Whether the file is only read and then removed.
+    pub(in crate::client) is_temporary: bool,
 }
 
 impl<'a> OutputFile<'a> {
@@ -47,7 +49,11 @@ impl<'a> OutputFile<'a> {
         let absolute =
             std::path::absolute(name).map_err(|error| Failure::unwritable(name, &error))?;
         let only_streams = copies::only_streams(dir_of(&absolute));
-        Ok(Self { name, absolute, only_streams })
+        Ok(Self { name, absolute, only_streams, is_temporary: false })
+    }
+
+    pub(in crate::client) fn temporary(name: &'a Path) -> Result<Self, Failure> {
+        Ok(Self { is_temporary: true, ..Self::new(name)? })
     }
 
     /// Returns the directory in which to build the database, inside a temporary directory.

@@ -10,12 +10,12 @@
 //! * Only `QUORLITE_ARCHIVE`: the node's undo log if the cluster writes that archive and has the
 //!   state, and otherwise the archive.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::on_node::NodeState;
 use super::predecessors::Predecessors;
 use super::search::ArchiveOptions;
-use super::state::StateInArchive;
+use super::state::{BuiltFile, StateInArchive};
 use super::targets::ARCHIVE_VARIABLE;
 use crate::client::failure::{Failure, Status};
 use crate::client::history::warn_of_shared_entry;
@@ -23,8 +23,7 @@ use crate::client::input::inspect;
 use crate::client::input::local::{LocalDatabase, OnBrokenIndex};
 use crate::client::point_in_time::live_cluster;
 use crate::client::session::Session;
-use crate::client::signals::interrupt::TempPath;
-use crate::recovery::restore::{ArchiveAnswer, Moment, Point, RestorePurpose, RestoredFile};
+use crate::recovery::restore::{ArchiveAnswer, Moment, Point, RestorePurpose};
 
 /// A historical state that has been located, by its source.
 pub(in crate::client) enum FoundState {
@@ -128,19 +127,20 @@ impl FoundState {
         }
     }
 
-    /// Creates a verified database file in a temporary directory inside `dir`. Returns the file,
-    /// that temporary directory, and the record of a protected file.
+    /// Creates a verified database file in a temporary directory inside `dir`.
     pub(in crate::client) fn build(
         self,
         dir: &Path,
         purpose: RestorePurpose,
         on_broken_index: OnBrokenIndex,
         session: &mut Session,
-    ) -> Result<(PathBuf, TempPath, Option<RestoredFile>), Failure> {
+    ) -> Result<BuiltFile, Failure> {
         match self {
-            Self::Node(state) => state
-                .build(dir, purpose, on_broken_index, session)
-                .map(|(file, temp_dir)| (file, temp_dir, None)),
+            Self::Node(state) => {
+                state.build(dir, purpose, on_broken_index, session).map(|(path, temp_dir)| {
+                    BuiltFile { path, temp_dir, protected: None, sha256: None }
+                })
+            }
             Self::Archive(state) => state.build(dir, purpose, on_broken_index),
         }
     }

@@ -41,5 +41,5 @@ pub(super) use on_node::NodeState;
 pub(super) use options::PointInTimeOptions;
 pub(super) use predecessors::Predecessors;
 pub(super) use search::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
-pub(super) use state::StateInArchive;
+pub(super) use state::{BuiltFile, StateInArchive};
 pub(super) use targets::{FoundTargets, config_file, targets, targets_without_waiting};

@@ -31,6 +31,16 @@ pub(in crate::client) struct StateInArchive {
     pub(super) unarchived: Option<u64>,
 }
 
+/// A verified database file in a temporary directory.
+pub(in crate::client) struct BuiltFile {
+    pub(in crate::client) path: PathBuf,
+    pub(in crate::client) temp_dir: TempPath,
+    /// Set if it is the state of a protected file.
+    pub(in crate::client) protected: Option<RestoredFile>,
+    /// The SHA-256 that the file has once `protected` has written its header, if that is known.
+    pub(in crate::client) sha256: Option<String>,
+}
+
 impl StateInArchive {
     /// Refuses a state that is not from the timeline of the live cluster, unless that cluster is
     /// new or the user has named the timeline.
@@ -67,14 +77,13 @@ impl StateInArchive {
         Err(Failure::new(reason.status, text))
     }
 
-    /// Builds the database in a temporary directory inside `dir`. Returns the file, that temporary
-    /// directory, and the record of a protected file.
+    /// Builds the database in a temporary directory inside `dir`.
     pub(super) fn build(
         &self,
         dir: &Path,
         purpose: RestorePurpose,
         on_broken_index: OnBrokenIndex,
-    ) -> Result<(PathBuf, TempPath, Option<RestoredFile>), Failure> {
+    ) -> Result<BuiltFile, Failure> {
         let mut archive = self.archive.clone().with_purpose(purpose);
         archive.reindexes = on_broken_index == OnBrokenIndex::Reindex;
         let (path, temp_dir) = temp_dir_in(dir)?;
@@ -96,6 +105,6 @@ impl StateInArchive {
         let file = path.join(format!("entry-{last}.db"));
         copies::make_private(&built.path).map_err(failed)?;
         fs::rename(&built.path, &file).map_err(failed)?;
-        Ok((file, temp_dir, built.protected))
+        Ok(BuiltFile { path: file, temp_dir, protected: built.protected, sha256: built.sha256 })
     }
 }

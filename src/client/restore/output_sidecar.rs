@@ -12,8 +12,8 @@ use crate::common::util::stop::Stop;
 use crate::recovery::backends::hashing::digest;
 use crate::recovery::restore::format::sidecar::{self, BackupFacts, Sidecar};
 
-/// Writes the sidecar of a restored file. `facts` says where its data came from. `is_in_place` means
-/// that the file is meant for an application, not as a backup.
+/// Writes the sidecar of a restored file. `facts` says where its data came from, and may have its
+/// SHA-256. `is_in_place` means that the file is meant for an application, not as a backup.
 pub(super) fn write(file: &Path, facts: BackupFacts, is_in_place: bool) -> io::Result<()> {
     let (usual, hidden) = (sidecar::path_for(file), sidecar::hidden_path_for(file));
     // The sidecar of an earlier file of this name must not stay, even if the next steps fail.
@@ -27,10 +27,11 @@ pub(super) fn write(file: &Path, facts: BackupFacts, is_in_place: bool) -> io::R
         return Err(io::Error::other("a file that is not quorlite's has that name"));
     };
     let metadata = fs::metadata(file)?;
+    let hash = || digest(&mut File::open(file)?, &Stop::default());
     let facts = BackupFacts {
         sequence: Some(0),
         bytes: Some(metadata.len()),
-        sha256: Some(digest(&mut File::open(file)?, &Stop::default())?),
+        sha256: Some(facts.sha256.clone().map_or_else(hash, Ok)?),
         inode: Some(metadata.ino()),
         placed_at: is_in_place.then(|| sidecar::modified_at(&metadata)),
         ..facts

@@ -12,7 +12,9 @@ use super::stored_settings;
 use crate::client::failure::Failure;
 use crate::client::input::local::{self, OnBrokenIndex};
 use crate::client::input::{CheckedInput, inspect};
-use crate::client::point_in_time::{FoundState, OutputFile, PointInTimeOptions, temp_dir_in};
+use crate::client::point_in_time::{
+    BuiltFile, FoundState, OutputFile, PointInTimeOptions, temp_dir_in,
+};
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::common::os::fs::File;
@@ -36,6 +38,8 @@ pub(super) struct FetchedFile {
     pub(super) settings: SourceSettings,
     /// Set if it is the state of a protected file.
     pub(super) protected: Option<RestoredFile>,
+    /// The SHA-256 that the file has once `protected` has written its header, if that is known.
+    pub(super) sha256: Option<String>,
     _temp_dir: TempPath,
 }
 
@@ -142,14 +146,15 @@ impl<'s> RestoreSource<'s> {
         session: &mut Session,
     ) -> Result<(FetchedFile, TempPath), Failure> {
         let (path, dir) = temp_dir_in(&inspect::temp_file_dir())?;
-        Ok((self.fetch(Some(&OutputFile::new(&path.join("state.db"))?), session)?, dir))
+        Ok((self.fetch(Some(&OutputFile::temporary(&path.join("state.db"))?), session)?, dir))
     }
 
     fn purpose(&self, output: Option<&OutputFile<'_>>) -> RestorePurpose {
         match output {
             None => RestorePurpose::Cluster,
             Some(_) if self.check == SourceCheck::Skipped => RestorePurpose::Unverified,
-            Some(_) => RestorePurpose::File,
+            Some(output) if output.is_temporary => RestorePurpose::File,
+            Some(_) => RestorePurpose::Output,
         }
     }
 
@@ -188,6 +193,7 @@ impl<'s> RestoreSource<'s> {
             is_from_target: false,
             settings,
             protected: Some(RestoredFile::in_mode(verified.form.is_wal)),
+            sha256: None,
             _temp_dir: temp_dir,
         })
     }
@@ -210,6 +216,7 @@ impl<'s> RestoreSource<'s> {
             is_from_target: true,
             settings: backup.settings,
             protected: backup.protected,
+            sha256: None,
             _temp_dir: temp_dir,
         })
     }
@@ -233,7 +240,7 @@ impl<'s> RestoreSource<'s> {
             FoundState::Archive(_) => (true, SourceSettings::default()),
         };
         let dir = output.map_or_else(inspect::temp_file_dir, OutputFile::build_dir);
-        let (path, temp_dir, protected) =
+        let BuiltFile { path, temp_dir, protected, sha256 } =
             state.build(&dir, self.purpose(output), self.check.on_broken_index(), session)?;
         Ok(FetchedFile {
             path,
@@ -244,6 +251,7 @@ impl<'s> RestoreSource<'s> {
             is_from_target,
             settings: settings.with_source(protected.as_ref()),
             protected,
+            sha256,
             _temp_dir: temp_dir,
         })
     }

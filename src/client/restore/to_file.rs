@@ -112,6 +112,7 @@ impl<'n> FileRestore<'n> {
             taken_at: time.map(sidecar::format_time),
             is_verified: source.is_verified(),
             origin: fetched.ancestry,
+            sha256: fetched.sha256,
             settings,
             ..sidecar::BackupFacts::default()
         };

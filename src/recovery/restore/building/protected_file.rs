@@ -83,13 +83,18 @@ impl RestoredFile {
         let (file, mut header) =
             (File::options().read(true).write(true).open(path)?, [0; HEADER_BYTES]);
         file.read_exact_at(&mut header, 0)?;
+        self.restore_header(&mut header);
+        file.write_all_at(&header, 0)?;
+        durable::sync(&file, path)
+    }
+
+    /// Changes `header` as [`Self::write_header`] changes that of the file.
+    pub(super) fn restore_header(&self, header: &mut [u8; HEADER_BYTES]) {
         let mode = if self.is_wal { WAL_BYTES } else { ROLLBACK_BYTES };
         header[JOURNAL_BYTES_AT..][..mode.len()].copy_from_slice(&mode);
         if let Some(fields) = self.header {
-            fields.write_to(&mut header);
+            fields.write_to(header);
         }
-        file.write_all_at(&header, 0)?;
-        durable::sync(&file, path)
     }
 }
 

@@ -18,8 +18,10 @@ pub(crate) enum RestorePurpose {
     /// A cluster will write to it.
     #[default]
     Cluster,
-    /// It becomes a file, or is only read.
+    /// It is only read or passed on.
     File,
+    /// It becomes a file with a sidecar. It is checked like [`Self::File`], and hashed meanwhile.
+    Output,
     /// The user wants the stored pages, even if they are damaged.
     Unverified,
 }
@@ -41,11 +43,11 @@ impl RestorePurpose {
     ) -> io::Result<StateCheck> {
         let check = match (self, protected) {
             (Self::Unverified, _) => StateCheck::Nothing,
-            (Self::File, Some(protected)) => {
+            (Self::File | Self::Output, Some(protected)) => {
                 protected.write_sqlite_version(file)?;
                 StateCheck::Structure
             }
-            (Self::File, None) | (Self::Cluster, _) => StateCheck::Loadable,
+            (Self::File | Self::Output, None) | (Self::Cluster, _) => StateCheck::Loadable,
         };
         file.release();
         Ok(check)

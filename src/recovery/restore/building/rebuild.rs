@@ -9,7 +9,7 @@
 //! `ArchiveError::Local`, so that they are never mistaken for damage of the archive.
 
 use std::fmt::Display;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::checksum::RecordedChecksum;
@@ -21,10 +21,11 @@ use crate::common::disk::durable;
 use crate::common::encrypt::DecryptionError;
 use crate::common::os::fs::{self, File};
 use crate::common::os::{self, SpaceSource};
+use crate::common::util::stop::Stop;
 use crate::engine::check::load::{self, IntegrityReport, LoadError};
 use crate::engine::entries::body_of;
 use crate::engine::replay::Unapplied;
-use crate::recovery::backends::hashing::MeteredReader;
+use crate::recovery::backends::hashing::{MeteredReader, MeteredWriter};
 use crate::recovery::restore::choosing::moment::{Moment, Point};
 use crate::recovery::restore::format::index::BaseBackup;
 use crate::recovery::restore::format::log_file::{FileDefect, is_load};
@@ -52,6 +53,8 @@ pub(crate) struct BuiltState {
     pub(in crate::recovery::restore) chain: u64,
     /// Set if the state is that of a protected file.
     pub(crate) protected: Option<RestoredFile>,
+    /// The SHA-256 that the file has after [`RestoredFile::write_header`], if it was computed.
+    pub(crate) sha256: Option<String>,
 }
 
 impl Archive {
@@ -322,29 +325,57 @@ pub(in crate::recovery) fn fetch_body(
     }
 }
 
-/// Closes the database, and checks it while it is synced. If `reindexes` is set, damaged SQLite
-/// indexes are recreated.
+/// Closes the database, and checks it while it is synced and read back. If `reindexes` is set,
+/// damaged SQLite indexes are recreated.
 fn finish(archive: &Archive, mut replay: ReplayedBackup) -> Result<BuiltState, ArchiveError> {
     let (has_foreign_keys, chain) = (replay.has_foreign_keys(), replay.chain());
     let mut protected = replay.protected.take();
     let (database, mut file) = replay.finish().map_err(local_error)?;
     let check = archive.purpose.prepare_check(&file, protected.as_ref()).map_err(local_error)?;
     let sync = || durable::sync_file(&database);
-    let (report, synced) = os::join("sync", || check.run(&database, &archive.stop), sync);
-    // Check the local file first, so that a failure of this disk is not blamed on the archive.
-    synced?;
-    file.verify().map_err(local_error)?;
+    let secure = || {
+        sync()?;
+        read_back(&file, archive.purpose, protected.as_ref(), &archive.stop).map_err(local_error)
+    };
+    let (report, secured) = os::join("sync", || check.run(&database, &archive.stop), secure);
+    // A failure of this disk must not be blamed on the archive, even if it began during the check.
+    let mut sha256 = secured?;
+    if !matches!(report, Ok(IntegrityReport { index_damage: None, .. })) {
+        file.verify().map_err(local_error)?;
+    }
     let repaired = if archive.reindexes {
         check.repair(&database, report, &archive.stop)
     } else {
         report.and_then(IntegrityReport::loadable).map(|_| false)
     };
     if repaired.map_err(|error| refusal(archive, error, &database, protected.is_some()))? {
-        file = CheckedFile::adopt(&database)?;
+        (file, sha256) = (CheckedFile::adopt(&database)?, None);
         protected.iter_mut().for_each(RestoredFile::forget_header);
         sync()?;
     }
-    Ok(BuiltState { path: database, file, has_foreign_keys, chain, protected })
+    Ok(BuiltState { path: database, file, has_foreign_keys, chain, protected, sha256 })
+}
+
+/// Verifies the checksums of the local file. If `purpose` needs [`BuiltState::sha256`], the same
+/// pass computes that.
+fn read_back(
+    file: &CheckedFile,
+    purpose: RestorePurpose,
+    protected: Option<&RestoredFile>,
+    stop: &Stop,
+) -> io::Result<Option<String>> {
+    if purpose != RestorePurpose::Output {
+        return file.verify().map(|()| None);
+    }
+    let mut hashed = MeteredWriter::new(io::sink());
+    file.verify_with(|at, chunk| {
+        stop.check()?;
+        if let (0, Some(protected), Some(header)) = (at, protected, chunk.first_chunk_mut()) {
+            protected.restore_header(header);
+        }
+        hashed.write_all(chunk)
+    })?;
+    Ok(Some(hashed.finish().2))
 }
 
 /// Explains why the state at `path` has failed its check.
