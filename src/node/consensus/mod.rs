@@ -229,6 +229,8 @@ impl Consensus {
     }
 
     fn on_tick(&mut self) {
+        // Whoever sees a forked node here also sees the stop that it may have caused.
+        self.core.forget_commit_of(&self.shared.forked_nodes.get());
         self.read_shared_state();
         let (is_repairing, transfer) = (self.awaits_snapshot, &self.transfer);
         self.fitness.step_down_if_unfit(&mut self.core, &self.shared, is_repairing, |id| {

@@ -91,6 +91,9 @@ impl IdentityMonitor {
         let stop = dispute.and_then(|dispute| dispute.witness().zip(dispute.explain()));
         let (witness, reason) = stop.unzip();
         let before = std::mem::replace(&mut *self.shared.fork_stop.edit(), reason.clone());
+        // This may let the node campaign, so it must come after the stop.
+        let forked = self.forks.opponents().iter().map(|info| info.member.node_id()).collect();
+        self.shared.forked_nodes.set(forked);
         if before == reason {
             return;
         }

@@ -140,6 +140,8 @@ pub(super) struct SharedState {
     pub(super) ignored_leader: SharedValue<Option<NodeId>>,
     /// Why a fork keeps this node from voting, leading and serving; see `identity::dispute`.
     pub(super) fork_stop: SharedValue<Option<String>>,
+    /// The Raft ids of the nodes that are known to be on the other side of a fork.
+    pub(super) forked_nodes: SharedValue<Vec<NodeId>>,
     /// The reports of archives that have writes which this leader has lost. Each counts for as long
     /// as its backup target keeps it alive.
     pub(super) rollbacks: SharedValue<Vec<Weak<String>>>,

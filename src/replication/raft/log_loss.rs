@@ -29,6 +29,8 @@ use super::types::{EntryId, HardState, Index, NodeId, Term};
 pub(super) struct PeerLogs {
     /// The highest commit index that a leader has announced.
     commit: Index,
+    /// The leader that has announced `commit`.
+    announcer: Option<NodeId>,
     /// The last entry that a leader has announced as committed and whose term is also known.
     committed: EntryId,
     /// While this node distrusts its log: the term and the last entry of each voter that has
@@ -51,7 +53,12 @@ impl Core {
     /// Records the commit index that a leader has announced. `entry` is any entry of that leader's
     /// log.
     pub(super) fn record_commit(&mut self, commit: Index, entry: EntryId) {
-        self.peer_logs.commit = self.peer_logs.commit.max(commit);
+        if commit > self.peer_logs.commit {
+            self.peer_logs.commit = commit;
+            if self.peer_logs.announcer.as_ref() != self.leader() {
+                self.peer_logs.announcer = self.leader().cloned();
+            }
+        }
         if entry.index <= commit {
             self.peer_logs.committed = self.peer_logs.committed.max(entry);
         }
@@ -67,6 +74,16 @@ impl Core {
     /// meaningless to this node.
     pub(super) fn forget_announced_commit(&mut self) {
         (self.peer_logs.commit, self.peer_logs.committed) = (0, EntryId::default());
+        self.peer_logs.announcer = None;
+    }
+
+    /// Forgets the announced commit index if it came from one of these nodes, whose logs the driver
+    /// has found to be forked. A leader's first append may not show the fork, and that leader may
+    /// stop before it sends another message.
+    pub(crate) fn forget_commit_of(&mut self, forked: &[NodeId]) {
+        if self.peer_logs.announcer.as_ref().is_some_and(|id| forked.contains(id)) {
+            self.forget_announced_commit();
+        }
     }
 
     /// Records the commit index of a matching append as the catch-up target for this term. At this
@@ -179,6 +196,18 @@ mod tests {
         assert_eq!((verdicts(&core), core.may_campaign()), ([false, true, true], false));
         core.reject_leader(&"c".to_owned(), 9, &Provenance::default());
         assert_eq!((verdicts(&core), core.may_campaign()), ([true, true, true], true));
+    }
+
+    #[test]
+    fn the_commit_index_of_a_forked_leader_that_has_fallen_silent_does_not_stop_a_campaign() {
+        let mut core = voter(&[1, 1, 5]);
+        let prev = EntryId { term: 8, index: 8 };
+        let payload = Payload::Append { prev, entries: Vec::new(), commit: 8, round: 0 };
+        core.step(&"c".to_owned(), Message { term: 9, payload });
+        core.forget_commit_of(&["b".to_owned()]);
+        assert!(!core.may_campaign());
+        core.forget_commit_of(&["c".to_owned()]);
+        assert!(core.may_campaign());
     }
 
     #[test]
