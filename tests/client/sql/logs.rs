@@ -47,7 +47,7 @@ fn a_file_shows_its_decimal_separator_and_a_pipe_needs_the_option() {
     let server = server();
     for (input, decimal, rows) in [
         ("note;n\na;1.234\nb;1.987,5\nc;1.002\n", "--decimal=comma", "1234,1987.5,1002"),
-        ("note\tn\na\t1,234\nb\t2,5\n", "--decimal=comma", "1.234,2.5"),
+        ("note\tn\r\na\t1,234\r\nb\t2,5\r\n", "--decimal=comma", "1.234,2.5"),
         ("note|n\na|1,002.5\nb|1,234\n", "--decimal=point", "1002.5,1234"),
         ("n;x\n1,234;2,5\n", "--decimal=comma", "1.234"),
     ] {

@@ -215,6 +215,35 @@ fn an_import_refuses_a_null_of_tsv_without_the_option_and_a_word_for_a_date() {
 }
 
 #[test]
+fn a_file_with_tabs_that_may_be_an_export_is_converted_only_with_an_option() {
+    let server = Server::fresh();
+    let file = server.temp_dir().join("rows.tsv");
+    for (declared, field, converted, exported) in [
+        ("REAL", "2,50", "2.5", "'2,50'"),
+        ("BOOLEAN", "t", "1", "'t'"),
+        ("DATE", "23.11.2024", "'2024-11-23'", "'23.11.2024'"),
+        ("TEXT", r"a\tb\\", r"'a\tb\\'", "'a\tb\\'"),
+    ] {
+        server
+            .execute(&["DROP TABLE IF EXISTS t", &format!("CREATE TABLE t(id INT, v {declared})")]);
+        let import = |end: &str, options: &[&str]| {
+            server.execute(&["DELETE FROM t"]);
+            fs::write(&file, format!("id\tv{end}1\t{field}{end}")).unwrap();
+            quorlite(&server, &[&["import", file.to_str().unwrap(), "t"], options].concat()).run()
+        };
+        import("\n", &[]).fails(7, "--tsv");
+        for (end, options, stored) in [
+            ("\n", &["--tsv", "--misfits", "keep"][..], exported),
+            ("\n", &["--separator", "tab"], converted),
+            ("\r\n", &[], converted),
+        ] {
+            assert_eq!(import(end, options).status, Some(0), "{field} {options:?}");
+            assert_eq!(server.value("SELECT quote(v) FROM t"), stored, "{options:?}");
+        }
+    }
+}
+
+#[test]
 fn exported_text_is_not_taken_for_a_number_or_for_padding() {
     let server = Server::fresh();
     let columns = "(price REAL, \"a;b\" TEXT)";

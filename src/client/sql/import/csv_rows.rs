@@ -61,6 +61,10 @@ impl CsvRows {
         }
         let dialect = if import.tsv { Dialect::Tsv } else { Dialect::Csv { separator } };
         let mut converter = Converter::new(&import.values, dialect, context.reopen.is_some());
+        // A stream of readings is no export.
+        if separator == b'\t' && import.given_separator().is_none() && !import.follow {
+            converter.see_detected_tabs();
+        }
         let mut columns = Vec::new();
         for name in names {
             let column = context.table.find(name).ok_or_else(|| match context.is_table_stale {

@@ -84,6 +84,12 @@ impl Column {
         }
     }
 
+    /// Whether `text` is a localised number, boolean or date, which is converted unless it is
+    /// marked as text.
+    pub(super) fn converts(&self, text: &str) -> bool {
+        matches!(self.check_text(text), Err(Problem::MarkedAsText { .. }))
+    }
+
     /// Checks that `text` suits the column without any conversion other than SQLite's own.
     pub(super) fn check_text<'a>(&self, text: &'a str) -> Result<Value<'a>, Problem> {
         let trimmed = text.trim_ascii();

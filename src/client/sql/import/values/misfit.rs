@@ -48,6 +48,8 @@ pub(super) enum Problem {
     NumberOrText,
     /// A field such as `"2,50"`, in a file that may be an export.
     QuotedNumber,
+    /// A field that `--tsv` would read differently, in a file that may be an export.
+    MaybeTsv,
     TooManyDigits,
     /// Text such as `007`, for a column such as `STRING` that SQLite treats as numeric.
     LosesSpelling,
@@ -82,6 +84,7 @@ impl Problem {
                 | Problem::LocalisedInStream { .. }
                 | Problem::NumberOrText
                 | Problem::QuotedNumber
+                | Problem::MaybeTsv
                 | Problem::TooManyDigits
                 | Problem::LosesSpelling
                 | Problem::MaybeNull
@@ -160,6 +163,10 @@ impl Misfit {
                  --decimal point or --decimal comma, or text with --decimal as-is"
             ),
             Problem::QuotedNumber => self.may_be_exported(),
+            Problem::MaybeTsv => format!(
+                "{value:?} in column {column:?} can be read in two ways: say --tsv if \"query \
+                 --format tsv\" wrote the file, else --separator tab"
+            ),
             Problem::TooManyDigits => format!(
                 "{value:?} is an integer of more than 64 bits, and would lose digits in column \
                  {column:?}: import it into a TEXT column"

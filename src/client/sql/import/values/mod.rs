@@ -13,7 +13,8 @@
 //!
 //! A number with a comma needs quotes anyway, so `"2,50"` may be a spreadsheet's number or an
 //! export's text. It is converted only with `--decimal`, or if the file has something that no export
-//! has: a CR at the end of a record, or a number that is spelled like `950.00`.
+//! has: a CR at the end of a record, or a number that is spelled like `950.00`. The same
+//! holds for a file whose tabs were only detected, since it may be an export that needs `--tsv`.
 //!
 //! Some fields, such as `1.234` or `03/04/2024`, depend on the other rows. The first one makes the
 //! caller examine the whole file, so that other files are read only once. Ordinary fields are
@@ -90,6 +91,8 @@ pub(super) struct Converter {
     quotes_mark_text: bool,
     /// Whether the line endings and the examined numbers are as an export writes them.
     may_be_export: bool,
+    /// Whether no option says that this input with tabs is not the output of `query --format tsv`.
+    may_be_tsv: bool,
     lookahead: Lookahead,
     columns: Vec<Column>,
     numbers: NumberReader,
@@ -115,6 +118,7 @@ impl Converter {
             is_tsv,
             quotes_mark_text: has_commas,
             may_be_export: true,
+            may_be_tsv: false,
             lookahead: if can_examine { Lookahead::Possible } else { Lookahead::Impossible },
             columns: Vec::new(),
             nulls: 0,
@@ -133,6 +137,11 @@ impl Converter {
         let null = &self.options.null;
         self.quotes_mark_text &=
             names.all(|(name, is_quoted)| !is_quoted || name_needs_quotes(name, null));
+    }
+
+    /// Records that tabs were detected as the separator, so that the input may be a TSV export.
+    pub(super) fn see_detected_tabs(&mut self) {
+        self.may_be_tsv = self.options.decimal.is_none() && self.options.date_order.is_none();
     }
 
     /// Records that a record ends with CR or CRLF.
@@ -174,6 +183,7 @@ impl Converter {
     ) -> Option<Value<'a>> {
         match self.kind(index) {
             _ if self.is_tsv || self.is_null(field, is_quoted) => None,
+            _ if self.may_be_tsv && field.contains('\\') => None,
             ColumnKind::Text if !field.starts_with('\\') => Some(Value::Text(field.into())),
             ColumnKind::Number if !is_quoted => field.parse().ok().map(Value::Integer),
             _ => None,
@@ -206,6 +216,10 @@ impl Converter {
         if self.is_tsv {
             return self.convert_tsv(index, unescaped(field, &TSV_ESCAPES), line);
         }
+        let may_be_tsv = self.may_be_tsv && self.may_be_export && !is_quoted;
+        if may_be_tsv && has_tsv_escapes(field) {
+            return Err(self.doubt(index, field, Problem::MaybeTsv));
+        }
         if kind == ColumnKind::Text || (is_quoted && kind == ColumnKind::Untyped) {
             return Ok(Value::Text(field.into()));
         }
@@ -216,13 +230,20 @@ impl Converter {
         }
         let value = self.convert_text(index, field.into(), is_marked, line)?;
         let may_be_text = is_quoted && !is_marked && self.quotes_mark_text && self.may_be_export;
-        match self.lookahead {
-            _ if !may_be_text || self.options.decimal.is_some() => Ok(value),
-            Lookahead::Possible => Err(self.misfit(index, field, Problem::Undecided)),
-            Lookahead::Done | Lookahead::Impossible => {
-                Err(self.misfit(index, field, Problem::QuotedNumber))
-            }
+        if may_be_text && self.options.decimal.is_none() {
+            return Err(self.doubt(index, field, Problem::QuotedNumber));
         }
+        if may_be_tsv && self.columns.get(index).is_some_and(|column| column.converts(field)) {
+            return Err(self.doubt(index, field, Problem::MaybeTsv));
+        }
+        Ok(value)
+    }
+
+    /// Refuses a field that an export would mean otherwise, once the other rows have had their
+    /// chance to show that the input is no export.
+    fn doubt(&self, index: usize, field: &str, problem: Problem) -> Misfit {
+        let is_early = self.lookahead == Lookahead::Possible;
+        self.misfit(index, field, if is_early { Problem::Undecided } else { problem })
     }
 
     /// Whether quotes mark this CSV field as text.
@@ -393,6 +414,12 @@ impl Converter {
         }
         notes
     }
+}
+
+/// Whether `field` has backslashes, and each begins an escape that `query --format tsv` writes.
+fn has_tsv_escapes(field: &str) -> bool {
+    let is_escape = |rest: &str| TSV_ESCAPES.iter().any(|(letter, _)| rest.starts_with(*letter));
+    field.contains('\\') && field.split("\\\\").all(|part| part.split('\\').skip(1).all(is_escape))
 }
 
 impl Value<'_> {
