@@ -238,6 +238,20 @@ fn the_history_finds_names_and_values_that_have_quotes() {
 }
 
 #[test]
+fn the_history_refuses_a_table_that_neither_exists_nor_was_written() {
+    let (source, server) = (Server::fresh(), Server::fresh());
+    source.execute(&["CREATE TABLE idle(a)"]);
+    assert_eq!(server.post_bytes("/db/load", &source.get("/db/backup").body).status(), 200);
+    server.execute(&["CREATE TABLE dropped(a)", "DROP TABLE dropped"]);
+    for table in ["IDLE", "dropped"] {
+        run(&server, &["history", "--table", table]).expect();
+        run(&server, &["history", "--table", table, "--grep", "absent"]).expect();
+    }
+    let output = run(&server, &["history", "--table", "idel"]);
+    assert!(output.status == Some(1) && output.stderr.contains("no table \"idel\""), "{output:?}");
+}
+
+#[test]
 fn the_history_finds_writes_by_triggers_cascades_and_views() {
     let server = Options::default().flags(&["-fk"]).start();
     server.execute(&SETUP);

@@ -22,6 +22,7 @@ use super::failure::{Failure, Status};
 use super::point_in_time::live_cluster;
 use super::point_in_time::{ArchiveOptions, Predecessors};
 use super::session::Session;
+use super::sql;
 use super::terminal::warn;
 use crate::common::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 use crate::common::util::words::shortened;
@@ -84,6 +85,9 @@ pub(super) struct HistoryCommand {
     /// Whether a search has passed a write whose parameters it could not see.
     #[arg(skip)]
     has_passed_unseen: Cell<bool>,
+    /// Whether a statement has had the name of `--table`, even if another filter hid it.
+    #[arg(skip)]
+    has_seen_table: Cell<bool>,
     /// Whether `--limit` or `--since` has ended the list.
     #[arg(skip)]
     has_stopped_early: Cell<bool>,
@@ -123,7 +127,15 @@ impl HistoryCommand {
                 None,
                 0,
                 session,
-            )
+            )?;
+            // Only a download of the database would show whether it has that table.
+            if let Some(table) = self.unseen_table() {
+                session.terminal.remark(format_args!(
+                    "none of the statements that were read mentions a table {table:?}: check its \
+                     name"
+                ));
+            }
+            Ok(())
         } else {
             self.read_from_node(session)?;
             if !self.has_stopped_early.get()
@@ -133,7 +145,27 @@ impl HistoryCommand {
                 session.output.flush()?;
                 predecessors.print_history_commands();
             }
-            Ok(())
+            self.check_table(session)
+        }
+    }
+
+    /// The name of `--table`, if no statement has had it.
+    fn unseen_table(&self) -> Option<&str> {
+        self.table.as_deref().filter(|_| !self.has_seen_table.get())
+    }
+
+    /// Fails if `--table` is probably mistyped, because an empty list would suggest that the table
+    /// was not written. A dropped table is known from the history, and an idle one from the schema.
+    fn check_table(&self, session: &mut Session) -> Result<(), Failure> {
+        match self.unseen_table() {
+            Some(table) if matches!(sql::has_table(table, session), Ok(false)) => {
+                session.output.flush()?;
+                Err(Failure::refused(format!(
+                    "there is no table {table:?}, and none of the statements that were read \
+                     mentions it"
+                )))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -354,6 +386,9 @@ impl HistoryCommand {
         is_first: bool,
         session: &mut Session,
     ) -> io::Result<bool> {
+        if self.unseen_table().is_some_and(|table| change.names_table(table)) {
+            self.has_seen_table.set(true);
+        }
         let text = text_of(change);
         let (has_table, matches) = (self.has_table(change), self.matches(change));
         if !matches && !change.is_partial() {

@@ -23,6 +23,8 @@ const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name) FROM sqlite_schem
 const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' \
     AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name";
 
+const TABLES_AND_VIEWS: &str = "SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')";
+
 const TABLES_HELP: &str = "\
 Example: quorlite tables --level none
 
@@ -77,6 +79,12 @@ impl TablesCommand {
         }
         Ok(())
     }
+}
+
+/// Whether the connected node's own database has a table or view with this name. Needs no leader.
+pub(in crate::client) fn has_table(name: &str, session: &mut Session) -> Result<bool, Failure> {
+    let rows = query_as_text(session, TABLES_AND_VIEWS, &ReadLevelOptions::local())?;
+    Ok(rows.iter().any(|row| row[0].eq_ignore_ascii_case(name)))
 }
 
 /// Returns the rows of a query about the schema, with all values as text.

@@ -33,6 +33,11 @@ pub(in crate::client) enum LevelOption {
 }
 
 impl ReadLevelOptions {
+    /// The options that read the connected node's own data.
+    pub(super) fn local() -> Self {
+        Self { level: Some(LevelOption::None), ..Self::default() }
+    }
+
     /// Validates the options and returns their query parameters.
     pub(super) fn parameters(&self) -> Result<Vec<String>, Failure> {
         let Some(level) = self.level else {

@@ -33,7 +33,7 @@ mod source;
 mod sqlite3;
 mod watch;
 
-pub(super) use catalog::{SchemaCommand, TablesCommand};
+pub(super) use catalog::{SchemaCommand, TablesCommand, has_table};
 pub(super) use execute::ExecuteCommand;
 pub(super) use import::{ImportCommand, followed_tables};
 pub(super) use level::LevelOption;

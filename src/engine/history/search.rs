@@ -18,16 +18,21 @@ impl LoggedStatement {
             || all.contains(&json[1..json.len() - 1])
     }
 
-    /// Whether the SQL contains the table's name as a whole word, or has written the table
-    /// indirectly. A load of a file, which replaces the database, matches every table.
+    /// Like [`Self::names_table`], but a load of a file, which replaces the database, matches every
+    /// table.
     pub(crate) fn mentions_table(&self, table: &str) -> bool {
+        self.sql.starts_with("-- a file ") || self.names_table(table)
+    }
+
+    /// Whether the SQL contains the table's name as a whole word, or has written the table
+    /// indirectly.
+    pub(crate) fn names_table(&self, table: &str) -> bool {
         let sql = self.sql.to_ascii_lowercase();
         let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
         let is_whole_word = |(start, name): (usize, &str)| {
             !sql[..start].ends_with(is_word) && !sql[start + name.len()..].starts_with(is_word)
         };
-        sql.starts_with("-- a file ")
-            || self.indirect_tables.iter().any(|name| name.eq_ignore_ascii_case(table))
+        self.indirect_tables.iter().any(|name| name.eq_ignore_ascii_case(table))
             || spellings(&table.to_ascii_lowercase())
                 .any(|name| sql.match_indices(&name).any(is_whole_word))
     }
