@@ -150,6 +150,8 @@ fn an_encrypted_pin_at_an_append_only_target_survives_prune() {
     run(&fresh, &format!("restore --pin before-upgrade --from {config}"), 2);
     assert_restores(&fresh, &format!("--from {config} --identity {key}"));
     run(&node, &format!("backups unpin before-upgrade --from {config}"), 0);
+    assert_eq!(pins(&node)[0]["health"], "missing", "only the leader writes the catalogue");
+    assert!(run(&node, "backups unpin before-upgrade", 0).contains("forgotten"));
     assert!(pins(&node).is_null());
 }
 
@@ -253,7 +255,8 @@ fn a_bucket_keeps_a_pin() {
 #[test]
 fn a_pin_whose_files_are_deleted_is_reported_until_it_is_back_or_unpinned() {
     let target = TestTarget::new();
-    let mut node = server(&target.config(&json!({ "timestamp": true })));
+    let config = target.config(&json!({ "timestamp": true }));
+    let (mut node, verify) = (server(&config), format!("verify --from {config}"));
     pin_one_row(&node);
     let names = Vec::from_iter(target.names().into_iter().filter(|name| name.contains("pin-")));
     assert_eq!(names.len(), 2, "the backup and its record");
@@ -271,10 +274,14 @@ fn a_pin_whose_files_are_deleted_is_reported_until_it_is_back_or_unpinned() {
         set_away(is_away);
         run(&node, "backups now", 0);
         assert_eq!(is_reported(&node), is_away);
+        assert_eq!(pins(&node)[0]["health"], if is_away { "missing" } else { "verified" });
+        let verified = run(&node, &verify, if is_away { 7 } else { 0 });
+        assert_eq!(verified.contains("backups unpin before-upgrade"), is_away, "{verified}");
     }
     node.restart();
     eventually("a new leader reports it", WAIT_MAX, || is_reported(&node).then_some(()));
     assert!(run(&node, "backups unpin before-upgrade", 0).contains("forgotten"));
     run(&node, "backups now", 0);
     assert!(!is_reported(&node) && target.catalogue()["pins"].is_null());
+    run(&node, &verify, 0);
 }

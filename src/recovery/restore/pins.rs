@@ -2,7 +2,7 @@
 //! file describes, fetches and verifies them, and `reading::stored_pins` finds them.
 //!
 //! A pin consists of two files, which neither the catalogue of backups nor an archive's index
-//! lists. The catalogue has only its name, so that `backup::checks::pin_check` notices a loss:
+//! lists. The catalogue has only its name, so that the loss of both files is noticed:
 //!
 //! ```text
 //! pin-before-upgrade.quorlite.db.gz        the backup, in the same format as scheduled ones
@@ -33,6 +33,7 @@ use super::reading::store::ArchiveError;
 use super::reading::stored_pins::{PinFiles, PinRecord, StoredPin};
 use crate::common::disk::durable;
 use crate::common::os::{SpaceSource, fs};
+use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::optional;
 
@@ -128,9 +129,16 @@ pub(crate) fn verify_pins(
 ) -> Result<usize, ArchiveError> {
     let (stop, path) = (Stop::default(), temp_dir.join("pinned.db"));
     let source = OpenTarget::for_location(location, &stop)?;
-    let pins = StoredPin::in_listing(&*source.backend, &source.list())?;
+    let pins = source.pins()?;
     let (count, space) = (pins.len(), SpaceSource::default());
     for pin in pins {
+        if matches!(pin.files(), PinFiles::Absent) {
+            return Err(ArchiveError::Damaged(format!(
+                "the pinned backup {} is missing. Put its files back, or give it up with `{}`",
+                source.backend.locate(&pin.path),
+                advice!("quorlite backups unpin {}", pin.name.to_string())
+            )));
+        }
         fetch_from(&source, (&pin.name, pin.record), &path, RestorePurpose::File, &space, &stop)?;
         fs::remove_file(&path).map_err(|error| ArchiveError::Local(error.to_string()))?;
     }

@@ -345,7 +345,7 @@ impl TargetDetails {
             .flat_map(|state| catalogue.folded_before(&state.backup).chain([state.backup.clone()]));
         let Ok(files) = BackupFiles::read(records, inspect);
         // The other backups can still be used.
-        let pins = StoredPin::in_listing(backend, listed)
+        let pins = StoredPin::in_listing(backend, listed, catalogue.pins.clone())
             .inspect_err(|error| log::warn!("cannot look for pinned backups: {error}"))
             .unwrap_or_default();
         let assumed =

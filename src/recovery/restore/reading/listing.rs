@@ -14,6 +14,7 @@ use super::catalogue_file;
 use super::lost_index::warn_once;
 use super::open_target::OpenTarget;
 use super::reader::Archive;
+use super::stored_pins::StoredPin;
 use crate::common::os;
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::backends::{BackendError, BackendKind, ListedFile, versions};
@@ -58,6 +59,13 @@ impl OpenTarget {
             Err(BackendError::Missing(_) | BackendError::Denied(_)) => Ok(known()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Reads the pins that the catalogue or a listing shows.
+    pub(in crate::recovery::restore) fn pins(&self) -> Result<Vec<StoredPin>, BackendError> {
+        // Whoever reads the backups reports a catalogue that cannot be read.
+        let known = self.catalogue(self.is_plain_command()).unwrap_or_default().pins;
+        StoredPin::in_listing(&*self.backend, &self.list(), known)
     }
 
     /// Whether the backups can be used without a catalogue. If the newest backup has no label

@@ -51,30 +51,37 @@ impl StoredPin {
         if !known.is_empty() {
             backend.check()?;
         }
-        let read = |name: PinName| {
-            let path = name.backup_file(backend);
-            let file = optional(backend.stat(&path))?
-                .map(|file| ListedFile { bytes: file.bytes, ..ListedFile::default() });
-            Ok(Self { record: name.read_record(backend)?, name, path, file })
-        };
-        known.into_iter().map(read).collect()
+        known.into_iter().map(|name| Self::read(backend, name, &[])).collect()
     }
 
-    /// Reads the pins that a listing of the backups' directory shows, sorted by name. A record
-    /// without its backup is included, so that the user sees the loss.
+    /// Reads the pins that a listing of the backups' directory shows, and the `known` ones of the
+    /// catalogue, sorted by name. Pins with missing files are included, so that the user sees the
+    /// loss.
     pub(in crate::recovery::restore) fn in_listing(
         backend: &dyn StorageBackend,
         files: &[ListedFile],
+        mut known: BTreeSet<PinName>,
     ) -> Result<Vec<Self>, BackendError> {
         let name_in = |file: &ListedFile| {
             PinName::of_backup(&file.name, backend).or(PinName::of_record(&file.name, backend))
         };
-        let read = |name: PinName| {
-            let path = name.backup_file(backend);
-            let file = files.iter().find(|file| file.name == path).cloned();
-            Ok(Self { record: name.read_record(backend)?, name, path, file })
+        known.extend(files.iter().filter_map(name_in));
+        known.into_iter().map(|name| Self::read(backend, name, files)).collect()
+    }
+
+    /// Reads one pin. Its backup is looked up at the target unless it is among the `listed` files.
+    fn read(
+        backend: &dyn StorageBackend,
+        name: PinName,
+        listed: &[ListedFile],
+    ) -> Result<Self, BackendError> {
+        let path = name.backup_file(backend);
+        let file = match listed.iter().find(|file| file.name == path) {
+            Some(file) => Some(file.clone()),
+            None => optional(backend.stat(&path))?
+                .map(|file| ListedFile { bytes: file.bytes, ..ListedFile::default() }),
         };
-        files.iter().filter_map(name_in).collect::<BTreeSet<_>>().into_iter().map(read).collect()
+        Ok(Self { record: name.read_record(backend)?, name, path, file })
     }
 
     /// A backup without a record is intact, because it can still be restored.
