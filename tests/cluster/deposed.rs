@@ -50,6 +50,8 @@ fn a_stepdown_kills_the_statement_that_outlasts_it() {
     cluster.transfer(old, new);
     let reply = client.reply("POST").unwrap();
     assert!(reply.status() == 409 && reply.text().contains("nothing was written"), "{reply:?}");
+    assert!(reply.text().contains("for outlasting a leadership transfer"), "{reply:?}");
+    assert_eq!(reply.header("X-QUORLITE-ERROR"), "killed");
     cluster.node(new).execute(&["INSERT INTO t VALUES(7)"]);
     cluster.converge(CONVERGE_MAX);
     assert_eq!(cluster.node(old).rows("SELECT v FROM t"), json!([[7]]));

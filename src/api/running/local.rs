@@ -14,7 +14,7 @@ use crate::common::auth::{Credentials, KILL, Users, Verdict};
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::http::Request;
 use crate::common::os;
-use crate::engine::running::{KillOutcome, RunningWork, WorkId, WorkPhase};
+use crate::engine::running::{KillCause, KillOutcome, RunningWork, WorkId, WorkPhase};
 use crate::node::{Handle, WorkControl};
 
 /// Work that has blocked writes for this long is reported by `doctor`. No ordinary write takes
@@ -94,8 +94,11 @@ impl WorkRequest {
         }
         for work in all {
             let described = describe(&work);
-            let outcome =
-                if access.covers(&work) { node.work().kill(&work) } else { KillOutcome::Forbidden };
+            let outcome = if access.covers(&work) {
+                node.work().kill(&work, KillCause::Request)
+            } else {
+                KillOutcome::Forbidden
+            };
             if outcome == KillOutcome::Killed {
                 log::info!("{}", work.refusal().unwrap_or_default());
                 response.work.push(described);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crossbeam_channel::RecvTimeoutError;
 
 use crate::common::os;
-use crate::engine::running::QUEUED;
+use crate::engine::running::{KillCause, QUEUED};
 use crate::node::WorkControl;
 
 /// Work that blocks writes for this long is killed. No ordinary write takes as long, even on a slow
@@ -28,7 +28,7 @@ pub(crate) fn kill_blockers_during<T>(work: Arc<WorkControl>, flush: impl FnOnce
             let is_queued = blocker.work.facts().detail == QUEUED;
             if !is_queued && blocker.time >= BLOCKING_MAX && blocker.work.is_open() {
                 log::warn!("{}, and is rolled back for the stop", blocker.text());
-                work.kill(&blocker.work);
+                work.kill(&blocker.work, KillCause::Shutdown);
             }
         }
     };

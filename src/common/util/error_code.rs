@@ -45,6 +45,8 @@ pub(crate) const MEMORY_LIMIT: &str = "this needs more memory than the node has 
 pub(crate) const MEMORY_BUSY: &str =
     "other requests kept the node's memory for too long: try again, or raise -memory-max";
 pub(crate) const KILLED: &str = "was killed on request";
+pub(crate) const KILLED_BY_TRANSFER: &str = "was killed for outlasting a leadership transfer";
+pub(crate) const KILLED_BY_SHUTDOWN: &str = "was killed for delaying the node's shutdown";
 
 /// rqlite's error if a node knows of no leader.
 pub(crate) const NO_LEADER: &str = "leader not found";
@@ -70,7 +72,7 @@ const CODES: [(ErrorCode, &str, &[&str]); 7] = [
     (ErrorCode::MemoryBusy, "memory-busy", &[MEMORY_BUSY]),
     (ErrorCode::TemporaryTablesLost, "temporary-tables-lost", &["temporary tables are lost"]),
     (ErrorCode::SessionLost, "session-lost", &["does not have the session", "this baton"]),
-    (ErrorCode::Killed, "killed", &[KILLED]),
+    (ErrorCode::Killed, "killed", &[KILLED, KILLED_BY_TRANSFER, KILLED_BY_SHUTDOWN]),
     (ErrorCode::ScriptFailed, "script-failed", &[]),
     (ErrorCode::HasTables, "has-tables", &[]),
 ];
@@ -87,7 +89,7 @@ pub enum ErrorCode {
     /// The server does not accept the baton (the session's token), so the client must begin a new
     /// session.
     SessionLost,
-    /// A user has killed the request, so it must not be retried.
+    /// A user or the node has killed the request, so it must not be retried.
     Killed,
     /// A statement of uploaded SQL text has failed. The body has its error as the only result.
     ScriptFailed,

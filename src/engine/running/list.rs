@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::current::{set_current, with_current};
-use super::work::{KillOutcome, RunningWork, WorkClient, WorkId, WorkKind, WorkPhase};
+use super::work::{KillCause, KillOutcome, RunningWork, WorkClient, WorkId, WorkKind, WorkPhase};
 use crate::common::os;
 use crate::common::util::advice::{Advice, advice};
 use crate::engine::sql::lexer::{Kind, Tokens};
@@ -28,6 +28,9 @@ const KILLED_TAGS_MAX: usize = 64;
 
 type ListShard = Arc<Mutex<Vec<Arc<RunningWork>>>>;
 
+/// The tag and the user of a request.
+type RepeatKey = (u64, Option<String>);
+
 #[derive(Debug, Default)]
 pub(crate) struct WorkList {
     name: OnceLock<u32>,
@@ -35,8 +38,8 @@ pub(crate) struct WorkList {
     shards: [ListShard; SHARDS],
     /// When the writer thread began to run its latest requests.
     writing_since: Mutex<Option<Instant>>,
-    /// The tag and user of each recently killed request, newest first.
-    killed_tags: Mutex<VecDeque<(u64, Option<String>)>>,
+    /// The recently killed requests, newest first.
+    killed_tags: Mutex<VecDeque<(RepeatKey, KillCause)>>,
 }
 
 /// A guard that keeps an operation in the list until it is dropped.
@@ -80,26 +83,29 @@ impl WorkList {
     /// not have received the error.
     pub(crate) fn begin_request(&self, kind: WorkKind, client: WorkClient) -> ListedWork {
         let work = self.begin(kind, client);
-        if repeat_key(&work).is_some_and(|key| os::lock(&self.killed_tags).contains(&key)) {
-            work.kill();
+        let cause_of = |key: RepeatKey| {
+            os::lock(&self.killed_tags).iter().find(|killed| killed.0 == key).map(|killed| killed.1)
+        };
+        if let Some(cause) = repeat_key(&work).and_then(cause_of) {
+            work.kill(cause);
         }
         work
     }
 
     /// Kills an operation together with its retries.
-    pub(crate) fn kill(&self, work: &RunningWork) -> KillOutcome {
-        let Some(key) = repeat_key(work) else { return work.kill() };
+    pub(crate) fn kill(&self, work: &RunningWork, cause: KillCause) -> KillOutcome {
+        let Some(key) = repeat_key(work) else { return work.kill(cause) };
         let mut killed = os::lock(&self.killed_tags);
         // Kill the newest first, or the writer thread could proceed to a retry.
         for repeat in self.all().iter().rev().take_while(|other| other.id.number > work.id.number) {
             if work.is_open() && repeat_key(repeat).as_ref() == Some(&key) {
-                repeat.kill();
+                repeat.kill(cause);
             }
         }
-        let outcome = work.kill();
+        let outcome = work.kill(cause);
         if outcome == KillOutcome::Killed {
             killed.truncate(KILLED_TAGS_MAX - 1);
-            killed.push_front(key);
+            killed.push_front((key, cause));
         }
         outcome
     }
@@ -142,7 +148,7 @@ impl WorkList {
 
 /// The key that identifies retries of this operation. Queries have none, because they are harmless
 /// to repeat. Transactions have none, because a killed transaction stays lost anyway.
-fn repeat_key(work: &RunningWork) -> Option<(u64, Option<String>)> {
+fn repeat_key(work: &RunningWork) -> Option<RepeatKey> {
     let facts = work.facts();
     if matches!(facts.kind, WorkKind::Query | WorkKind::Transaction) {
         return None;

@@ -28,7 +28,8 @@ pub(crate) use current::{
 };
 pub(crate) use list::{ListedWork, WorkList};
 pub(crate) use work::{
-    KillOutcome, RunningWork, WorkClient, WorkId, WorkKind, WorkPhase, WorkSql, killed_position,
+    KillCause, KillOutcome, RunningWork, WorkClient, WorkId, WorkKind, WorkPhase, WorkSql,
+    killed_position,
 };
 
 /// The detail text shown for a batch from this node's own write queue.

@@ -17,7 +17,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use crate::common::os;
-use crate::common::util::error_code::KILLED;
+use crate::common::util::error_code::{KILLED, KILLED_BY_SHUTDOWN, KILLED_BY_TRANSFER};
 use crate::engine::run::query_log::{self, SqlSender};
 use crate::engine::session::SessionStep;
 use crate::replication::command::{Batch, Statement};
@@ -86,6 +86,16 @@ pub(crate) enum WorkSql {
     Text(String),
 }
 
+/// Why an operation is killed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KillCause {
+    Request,
+    /// It was still blocking other writes when a `stepdown` ended the leadership.
+    Transfer,
+    /// It kept a stopping node from flushing its write queue.
+    Shutdown,
+}
+
 /// The result of a kill. If there are several results, the first in this order is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -114,6 +124,8 @@ pub(crate) struct WorkFacts {
     pub(crate) waker: Option<WorkWaker>,
     /// The position of the statement at which the operation was killed, if it has several.
     killed_at: Option<usize>,
+    /// The cause of the first kill, if the operation is killed.
+    kill_cause: KillCause,
 }
 
 #[derive(derive_more::Debug)]
@@ -142,6 +154,7 @@ impl RunningWork {
             holds_since: None,
             waker: None,
             killed_at: None,
+            kill_cause: KillCause::Request,
         };
         Self {
             id,
@@ -158,7 +171,7 @@ impl RunningWork {
         os::lock(&self.facts)
     }
 
-    pub(crate) fn kill(&self) -> KillOutcome {
+    pub(crate) fn kill(&self, cause: KillCause) -> KillOutcome {
         let mut facts = self.facts();
         // Read the position first, because the writer thread drops the statements as soon as it
         // sees the kill.
@@ -166,7 +179,10 @@ impl RunningWork {
         match self.change(OPEN, IS_KILLED) {
             COMMITTING => return KillOutcome::Committing,
             OVER => return KillOutcome::Over,
-            OPEN => facts.killed_at = progress.filter(|at| at.1 > 1).map(|at| at.0),
+            OPEN => {
+                facts.killed_at = progress.filter(|at| at.1 > 1).map(|at| at.0);
+                facts.kill_cause = cause;
+            }
             _ => {}
         }
         KillOutcome::Killed
@@ -243,7 +259,12 @@ impl RunningWork {
         let suffix = facts.killed_at.map(|position| format!("{AT_STATEMENT}{}", position + 1));
         let outcome = if facts.kind.may_write() { "nothing was written: " } else { "" };
         let (kind, suffix) = (facts.kind.name(), suffix.unwrap_or_default());
-        Some(format!("{outcome}the {kind} {} {KILLED}{suffix}", self.id))
+        let killed = match facts.kill_cause {
+            KillCause::Request => KILLED,
+            KillCause::Transfer => KILLED_BY_TRANSFER,
+            KillCause::Shutdown => KILLED_BY_SHUTDOWN,
+        };
+        Some(format!("{outcome}the {kind} {} {killed}{suffix}", self.id))
     }
 
     /// The zero-based position of the statement at which the operation was killed.
@@ -344,14 +365,31 @@ mod tests {
     fn the_first_of_kill_and_commit_wins() {
         let work = write();
         assert!(work.begin_commit());
-        assert_eq!((work.kill(), work.finish()), (KillOutcome::Committing, Ok(())));
+        assert_eq!(
+            (work.kill(KillCause::Request), work.finish()),
+            (KillOutcome::Committing, Ok(()))
+        );
         work.cancel_commit();
-        assert_eq!(work.kill(), KillOutcome::Killed);
+        assert_eq!(work.kill(KillCause::Request), KillOutcome::Killed);
         work.cancel_commit();
         work.resume();
         assert!(!work.begin_commit() && work.finish().is_err());
         let work = write();
-        assert_eq!((work.finish(), work.kill()), (Ok(()), KillOutcome::Over));
+        assert_eq!((work.finish(), work.kill(KillCause::Request)), (Ok(()), KillOutcome::Over));
+    }
+
+    #[test]
+    fn the_error_reports_the_cause_of_the_first_kill() {
+        for (cause, phrase) in [
+            (KillCause::Request, KILLED),
+            (KillCause::Transfer, KILLED_BY_TRANSFER),
+            (KillCause::Shutdown, KILLED_BY_SHUTDOWN),
+        ] {
+            let work = write();
+            work.kill(cause);
+            work.kill(KillCause::Request);
+            assert!(work.refusal().unwrap().ends_with(phrase), "{cause:?}");
+        }
     }
 
     #[test]
@@ -362,7 +400,7 @@ mod tests {
         assert_eq!(work.sql(), "SELECT 1");
         work.note_statement(&all[1]);
         assert_eq!(work.sql(), "SELECT '?'");
-        work.kill();
+        work.kill(KillCause::Request);
         assert_eq!((work.killed_at(), killed_position(&work.refusal().unwrap())), (1, 1));
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
-use crate::engine::running::{self, KillOutcome, RunningWork, WorkList, WorkPhase};
+use crate::engine::running::{self, KillCause, KillOutcome, RunningWork, WorkList, WorkPhase};
 use crate::node::messages::{NodeChannels, WriterMessage};
 use crate::node::requests::{Answer, ProposeError};
 use crate::node::sessions::table::Sessions;
@@ -48,8 +48,8 @@ impl WorkControl {
 
     /// Kills `work` and waits briefly for it to end. Killed work never commits, even if it ends
     /// later.
-    pub(crate) fn kill(&self, work: &RunningWork) -> KillOutcome {
-        let (outcome, began) = (self.running().kill(work), Instant::now());
+    pub(crate) fn kill(&self, work: &RunningWork, cause: KillCause) -> KillOutcome {
+        let (outcome, began) = (self.running().kill(work, cause), Instant::now());
         if outcome != KillOutcome::Killed {
             return outcome;
         }

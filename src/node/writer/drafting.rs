@@ -163,7 +163,7 @@ fn cancel_current_work(shared: &SharedState) {
     running::with_current(|work: &RunningWork| {
         if shared.blocker_at_stepdown.get() == Some(work.id) {
             log::warn!("killing the write {}, because it has outlasted a stepdown", work.id);
-            shared.running.kill(work);
+            shared.running.kill(work, running::KillCause::Transfer);
         } else {
             work.interrupt();
         }
