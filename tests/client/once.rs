@@ -155,6 +155,24 @@ fn a_script_runs_once_for_its_key() {
 }
 
 #[test]
+fn a_request_that_stops_at_an_error_reports_no_rolled_back_write_as_applied() {
+    let server = server();
+    let insert = "INSERT INTO t VALUES(1)";
+    let texts = [insert, "BEGIN", insert, "INSERT INTO nope VALUES(1)", "COMMIT"];
+    for (route, count) in [("execute", 1), ("request", 2)] {
+        let reply = server.post(&format!("/db/{route}?stop_on_error&codes"), &json!(texts)).json();
+        let results = reply["results"].as_array().unwrap();
+        let causes: Vec<_> = results.iter().map(|result| result["cause"].as_str()).collect();
+        assert_eq!(causes, [None, None, Some("rolled-back"), Some("no-table")], "{reply}");
+        assert_eq!(rows(&server), count);
+    }
+    let output = quorlite(&server, &["execute", "--once", &texts.join(";")]).run();
+    assert!(output.stderr.contains("statement 4: no such table: nope"), "{output:?}");
+    assert_eq!((output.status, output.stdout.matches("affected").count()), (Some(1), 1));
+    assert_eq!(rows(&server), 3);
+}
+
+#[test]
 fn the_client_retries_with_one_key() {
     let home = tempfile::tempdir().unwrap();
     let run = |fake: &Fake| {

@@ -54,7 +54,8 @@ function cards(results, statements, from = 0) {
  * @type {(results: Result[], statements: Planned[]) => HTMLElement | null}
  */
 function failure(results, statements) {
-  const at = results.findIndex((result) => result.error);
+  const isUndone = (/** @type {Result} */ result) => result.cause === "rolled-back";
+  const at = results.findIndex((result) => result.error && !isUndone(result));
   if (at < 0 || statements.length === 1) return null;
   const hasWritten = statements.slice(0, at).some(({ kind }) => kind !== "read");
   return notice(
@@ -63,7 +64,9 @@ function failure(results, statements) {
     coloured(shorten(statements[at].sql, TITLE_MAX)),
     results[at].error,
     keptChanges(results[at]),
-    hasWritten && `${statementsWere(1, at)} applied, and not rolled back.`,
+    results.some(isUndone)
+      ? "The earlier writes of its transaction were rolled back."
+      : hasWritten && `${statementsWere(1, at)} applied, and not rolled back.`,
     results.length < statements.length &&
       `${statementsWere(results.length + 1, statements.length)} not run.`,
   );

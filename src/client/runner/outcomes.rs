@@ -14,6 +14,7 @@ use crate::client::sender::{
     TransactionRole,
 };
 use crate::common::util::error_code::ErrorCode;
+use crate::common::util::sql_cause::SqlCause;
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::nesting::TransactionNesting;
 
@@ -139,6 +140,12 @@ impl<F: Frontend> Runner<'_, F> {
             Ok(())
         };
         let read = replies.read_checked(check, &mut |index, reply| match reply {
+            // Only one error will be reported, which must be the one that caused the rollback.
+            StatementReply::Failed(error)
+                if error.cause == Some(SqlCause::RolledBack) && !self.keeps_going =>
+            {
+                Ok(())
+            }
             StatementReply::Failed(error) => {
                 failed.get_or_insert(index);
                 let statement = sent[index];

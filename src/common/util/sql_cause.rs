@@ -12,10 +12,12 @@ use super::error_code::MEMORY_LIMIT;
 /// for this text.
 pub(crate) const NOT_PERMITTED: &str = "not authorized: this statement needs the permission";
 pub(crate) const WRITE_IN_QUERY: &str = "attempt to change database via query operation";
+pub(crate) const ROLLED_BACK: &str =
+    "rolled back, because a later statement of its transaction has failed";
 
 /// Each cause with its name in a response and the prefixes of its messages, in the order of
 /// `SqlCause`. `*` stands for user-supplied text. The first match wins.
-const CAUSES: [(SqlCause, &str, &[&str]); 13] = [
+const CAUSES: [(SqlCause, &str, &[&str]); 14] = [
     (SqlCause::NotNull, "not-null", &["NOT NULL constraint failed"]),
     (SqlCause::Full, "full", &["database or disk is full"]),
     (SqlCause::MemoryLimit, "memory-limit", &[MEMORY_LIMIT]),
@@ -43,6 +45,7 @@ const CAUSES: [(SqlCause, &str, &[&str]); 13] = [
         "schema-mismatch",
         &["no such column: ", "cannot modify ", "table * values were supplied"],
     ),
+    (SqlCause::RolledBack, "rolled-back", &[ROLLED_BACK]),
 ];
 
 /// A cause of failure that some caller needs to distinguish.
@@ -70,6 +73,8 @@ pub(crate) enum SqlCause {
     NoExtension,
     /// The statement does not match the schema in some other way.
     SchemaMismatch,
+    /// The write had succeeded, and a later result has the error that ended its transaction.
+    RolledBack,
 }
 
 impl SqlCause {

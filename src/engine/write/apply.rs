@@ -15,8 +15,9 @@
 //! | with the option `transaction` | are rolled back | do not run |
 //! | after the request's own BEGIN | are rolled back to the BEGIN | do not run |
 //!
-//! Statements that are rolled back to a BEGIN are reported as failed, unless the client asked to
-//! stop. A transaction that the request leaves open is rolled back too.
+//! Statements that are rolled back to a BEGIN are reported as failed. A transaction that the
+//! request leaves open is rolled back too. With the option `transaction`, the earlier results stay
+//! as they are, as in rqlite.
 //!
 //! Requests may share one transaction for speed (see `group_commit`). If any statement fails there,
 //! all of them are rolled back and run again, the failed request alone, so no result changes.
@@ -39,6 +40,7 @@ use super::idempotency::IdempotencyKey;
 use super::runner::{LEFT_OPEN, StatementRunner, fail_last, has_failed};
 use super::script::{self, ScriptRun};
 use crate::common::memory;
+use crate::common::util::sql_cause::ROLLED_BACK;
 use crate::engine::run::connection::{WriteConnection, WriterSettings};
 use crate::engine::run::counters::{CounterOrigins, UNSET_COUNTERS};
 use crate::engine::run::effects::RequestEffects;
@@ -54,8 +56,6 @@ use crate::engine::sql::scan;
 use crate::engine::sql::splitter::Statements;
 use crate::replication::command::{Batch, Stamp};
 use crate::replication::raft::EntryId;
-
-const ROLLED_BACK: &str = "rolled back, because a later statement of its transaction has failed";
 
 const NOT_RUN: &str = "not run, because an earlier statement has failed in a transaction";
 
@@ -363,8 +363,8 @@ impl Applier {
                 && (stops_on_error || was_open || scan::has_begin(&text.sql));
             if ends_request {
                 self.runner.rollback()?;
+                uncommitted.borrow().fail(&mut outcomes, ROLLED_BACK);
                 if !stops_on_error {
-                    uncommitted.borrow().fail(&mut outcomes, ROLLED_BACK);
                     let result = StatementResult::Failed(NOT_RUN.to_owned());
                     outcomes.resize(texts.len(), Outcome::new(result, None));
                 }

@@ -260,7 +260,7 @@ impl<'i> OnceSender<'i> {
 fn concerns_all_rows(error: &StatementError) -> bool {
     use SqlCause as C;
     error.cause.is_some_and(|cause| match cause {
-        C::NotNull | C::MemoryLimit | C::Incomplete | C::Syntax => false,
+        C::NotNull | C::MemoryLimit | C::Incomplete | C::Syntax | C::RolledBack => false,
         C::Full
         | C::NoInsertColumn
         | C::NotPermitted
