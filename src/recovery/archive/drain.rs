@@ -152,8 +152,9 @@ impl ArchiverHandle {
             let answer =
                 self.node.leader_address().map(|leader| self.peers.ask(&leader, &json!({})));
             let Some(Ok(answer)) = answer else {
-                let applied = self.node.applied();
-                if answer.is_none() && self.status.read(|status| status.progress.archived) < applied
+                // The first entry of a successor that has stopped too is not a write.
+                let changed = self.node.position().changed.index;
+                if answer.is_none() && self.status.read(|status| status.progress.archived) < changed
                 {
                     log::warn!(
                         "there is no leader, so the archive may lack the newest writes. Keep the \

@@ -190,11 +190,25 @@ impl ArchiveWriter {
     }
 
     /// Fails if the target has a different index, with which readers may not find this run. That
-    /// happens if a former leader's upload arrives late, or if the disk is exchanged.
+    /// happens if a former leader's upload arrives late, or if the disk is exchanged. A later
+    /// leader replaces the index too, which is no fault of the target.
     pub(super) fn check_index(&mut self) -> Result<(), ArchiveWriteError> {
         self.is_orphaned = !self.store.has_index(&self.saved)?;
         self.checked = (os::since(self.opened_at), self.archived);
-        if self.is_orphaned { Err(ArchiveWriteError::Orphaned) } else { Ok(()) }
+        if self.is_orphaned {
+            self.confirm_term()?;
+            return Err(ArchiveWriteError::Orphaned);
+        }
+        Ok(())
+    }
+
+    /// Fails unless the source still leads in this writer's term.
+    fn confirm_term(&self) -> Result<(), ArchiveWriteError> {
+        if self.node.confirm_lead()? == self.term {
+            Ok(())
+        } else {
+            Err(ArchiveWriteError::NewTerm)
+        }
     }
 
     /// Checks the index at doubling intervals, because late uploads are most likely just after a
@@ -219,9 +233,7 @@ impl ArchiveWriter {
         if !self.saved.runs.is_empty() {
             self.check_index()?;
         }
-        if self.node.confirm_lead()? != self.term {
-            return Err(ArchiveWriteError::NewTerm);
-        }
+        self.confirm_term()?;
         self.index.record_applied(self.node.applied());
         self.record_sighting();
         let newest = |index: &ArchiveIndex| index.bases.last().map(|base| base.name.clone());
@@ -365,7 +377,7 @@ impl ArchiveWriter {
         };
         // Confirm leadership first, because a later leader could have read an index that still
         // lists the small files.
-        if self.node.confirm_lead().is_ok_and(|term| term == self.term)
+        if self.confirm_term().is_ok()
             && let Err(error) = remove()
         {
             log::warn!("small files of the log stay, although they were merged: {error}");
