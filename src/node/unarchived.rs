@@ -7,8 +7,9 @@
 //! `raft/unarchived/INDEX`, named after the load's index, until they are archived. Entries that
 //! cannot be saved become a gap in the archive.
 //!
-//! The archive cannot be replayed across a load, so the leader also pins the loaded database (holds
-//! a snapshot of it) for the next backup.
+//! The archive cannot be replayed across a load, so each node also pins the loaded database (holds
+//! a snapshot of it) until the archive has a backup of it. A follower needs its pin if it becomes
+//! the leader first: a backup of a later state would leave the writes in between as a gap.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -44,7 +45,7 @@ const OPTIONS: Options = Options { segment_bytes: u64::MAX, ahead_bytes: 0, rece
 /// it.
 const LOADED_MAX: usize = 3;
 
-/// How long a pinned database waits for its backup to begin. The WAL grows meanwhile.
+/// How long a pinned database waits for its backup. The WAL grows meanwhile.
 const LOADED_AGE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
@@ -191,11 +192,24 @@ impl Unarchived {
         lock(&self.0).loaded.get_mut(&archive)?.pop_front().map(|(_, snapshot)| snapshot)
     }
 
-    /// Releases the pinned databases that no backup will use, because they are too old or this node
-    /// no longer leads.
-    pub(super) fn expire(&self, is_leading: bool) {
+    pub(super) fn has_loaded(&self, archive: usize) -> bool {
+        lock(&self.0).loaded.get(&archive).is_some_and(|loaded| !loaded.is_empty())
+    }
+
+    /// Releases the databases that `archive` no longer needs, because it has a backup of the state
+    /// after entry `backed_up`.
+    pub(super) fn release_loaded(&self, archive: usize, backed_up: Index) {
+        if let Some(loaded) = lock(&self.0).loaded.get_mut(&archive) {
+            loaded.retain(|(_, snapshot)| snapshot.at().index > backed_up);
+        }
+    }
+
+    /// Releases the pinned databases that are too old, or that a limit on the WAL has aborted.
+    pub(super) fn expire(&self) {
         for loaded in lock(&self.0).loaded.values_mut() {
-            loaded.retain(|(at, _)| is_leading && os::since(*at) < LOADED_AGE_MAX);
+            loaded.retain(|(at, snapshot)| {
+                os::since(*at) < LOADED_AGE_MAX && snapshot.check().is_ok()
+            });
         }
     }
 }

@@ -111,6 +111,12 @@ pub(crate) trait ClusterMember {
     /// The entry of the last restore, or 0.
     fn last_restore(&self) -> u64;
 
+    /// Whether the node holds the state right after a load for the archive with this number.
+    fn has_loaded(&self, archive: usize) -> bool;
+
+    /// Releases such states up to entry `backed_up`, of which that archive has a backup.
+    fn release_loaded(&self, archive: usize, backed_up: u64);
+
     /// Stops the node from serving, for as long as `reason` lives, because its archive has a write
     /// of `term` that it has lost. Returns whether the node stops.
     fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) -> bool;

@@ -125,6 +125,12 @@ impl<M: NodeModel> ClusterMember for WithoutLog<M> {
         0
     }
 
+    fn has_loaded(&self, _: usize) -> bool {
+        false
+    }
+
+    fn release_loaded(&self, _: usize, _: u64) {}
+
     fn stop_for_lost_write(&self, _: u64, _: &Arc<String>) -> bool {
         false
     }

@@ -8,7 +8,7 @@
 //! `--json` prints an object with `ok` and the array `files` or `targets`, also after a failure. A
 //! file has `file`, `ok`, and either `error` or `kind`, `has_sidecar`, `taken_at`, `tables` and
 //! `rows`. A target has `label`, `ok`, and either `error` or `backup`, `newest_state_at`,
-//! `last_entry`, `replayed_from` and `pins`. Scripts depend on these keys.
+//! `last_entry`, `replayed_from`, `gaps` and `pins`. Scripts depend on these keys.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -38,6 +38,7 @@ use crate::common::{duration, os};
 use crate::engine::check::load;
 use crate::engine::check::upload::Kind;
 use crate::recovery::backup::TargetSpec;
+use crate::recovery::restore::format::index::describe_gap;
 use crate::recovery::restore::{
     ArchiveError, BackupInventory, TargetLocation, VerifiedBackup, local_time, verify, verify_pins,
     verify_together,
@@ -236,7 +237,7 @@ impl VerifyCommand {
         let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(dir)?;
         let (verified, pins) = verify_with_pins(&spec.location, spec.has_log(), command, &temp_dir)
             .map_err(|error| with_advice(error, spec).with_dir_advice(dir, os::SET_TMPDIR))?;
-        let VerifiedBackup { backup, time, end, verified_from } = verified;
+        let VerifiedBackup { backup, time, end, verified_from, gaps } = verified;
         if let Some(age_max) = self.max_age
             && let Some(problem) = LastSeen::read(&spec.location, time)?.overdue(age_max)
         {
@@ -248,12 +249,14 @@ impl VerifyCommand {
             "newest_state_at": time.map(format_time),
             "last_entry": end.map(|end| end.entry),
             "replayed_from": verified_from,
+            "gaps": gaps,
             "pins": pins,
         });
         let mut text = format!("{backup} is sound");
         text.extend(verified_from.map(|old| format!("; {old} and the log give the same pages")));
         text.extend(end.map(|end| format!("; the log is sound up to {end}")));
         text.extend((pins > 0).then(|| format!("; intact pinned backups: {pins}")));
+        text.extend(gaps.into_iter().map(|gap| format!("\n{}", describe_gap(gap))));
         Ok(Passed { text, fields })
     }
 

@@ -104,6 +104,7 @@ kinds! {
     KeptForMinutes = "kept-for-minutes", "kept for minutes", Warn, [Doctor], Accept;
     Shrunk = "shrunk", "warning", Warn, [Doctor], Accept;
     NotEncrypted = "not-encrypted", "warning", Warn, [Doctor], Accept;
+    ArchiveGap = "archive-gap", "has a gap", Neutral, [], Accept;
     FormerCluster = "former-cluster", "older backups", Neutral, [], Accept;
     KeptVersions = "kept-versions", "old versions", Neutral, [], Accept;
     ColdStorage = "cold-storage", "cold storage", Neutral, [], Accept;

@@ -369,7 +369,7 @@ impl Snapshot {
     }
 
     /// Fails if a limit has aborted the snapshot. Long operations call this periodically.
-    pub(super) fn check(&self) -> io::Result<()> {
+    pub(crate) fn check(&self) -> io::Result<()> {
         let Some(breach) = self.pin.breach.get() else { return Ok(()) };
         Err(io::Error::new(io::ErrorKind::TimedOut, breach.to_string()))
     }

@@ -123,6 +123,16 @@ impl AppliedEntries {
         Some(self.backups.content(self.shared.unarchived.take_loaded(archive)?))
     }
 
+    /// Whether the node has pinned a loaded database for this archive.
+    pub(crate) fn has_loaded_for(&self, archive: usize) -> bool {
+        self.shared.unarchived.has_loaded(archive)
+    }
+
+    /// Releases the pinned databases up to entry `backed_up`, of which this archive has a backup.
+    pub(crate) fn release_loaded_for(&self, archive: usize, backed_up: Index) {
+        self.shared.unarchived.release_loaded(archive, backed_up);
+    }
+
     /// The Raft log, including the entries that are not applied yet.
     pub(in crate::node) fn log(&self) -> &Reader {
         &self.log

@@ -218,6 +218,9 @@ impl Archiver {
         {
             self.lookup.use_disk(place.disk.as_deref());
             self.lookup.remember(timeline);
+            if let Some((member, backed_up)) = self.node.member().zip(place.backed_up) {
+                member.release_loaded(self.parts.settings.number, backed_up);
+            }
             // A follower that has caught up stops polling, so it must fetch all receipts before it
             // records the progress.
             if !self.receipts.copy(timeline, &place.receipts.unwrap_or_default()) {
@@ -392,6 +395,8 @@ impl Performer for Archiver {
         let (is_leading, is_open) = (self.node.may_write(), self.writer.is_some());
         let is_behind = archived < self.node.applied();
         let is_urgent = is_open && is_behind && self.node.is_urgent_after(archived);
+        let number = self.parts.settings.number;
+        let has_loaded = self.node.member().is_some_and(|member| member.has_loaded(number));
         self.status.read(|status| UploadFacts {
             is_notified: self.node.file().is_some(),
             is_leading,
@@ -402,6 +407,7 @@ impl Performer for Archiver {
             expires: self.parts.settings.expires,
             is_behind,
             is_urgent,
+            has_loaded,
             verification,
         })
     }

@@ -1,9 +1,10 @@
 //! The messages with which a follower polls the leader for the progress of the archive (the Raft
 //! log at a backup target).
 //!
-//! The follower needs this to know which entries it may compact, to copy the leader's receipts (the
-//! checksums of the uploaded files), and to wait for a stopping leader. The request and the
-//! response are both embedded in the node-to-node call `backups`.
+//! The follower needs this to know which entries it may compact and which loaded databases it may
+//! release, to copy the leader's receipts (the checksums of the uploaded files), and to wait for a
+//! stopping leader. The request and the response are both embedded in the node-to-node call
+//! `backups`.
 
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,8 @@ pub(super) struct ArchiveLocation {
     pub(super) timeline: Option<String>,
     /// The id of the disk that holds the archive, if it has one.
     pub(super) disk: Option<String>,
+    /// The entry of the newest backup in the archive's index.
+    pub(super) backed_up: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) receipts: Option<SharedReceipts>,
 }

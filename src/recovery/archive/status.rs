@@ -161,6 +161,7 @@ impl TargetArchive {
                 target: parts.key.clone(),
                 timeline: log.timeline(),
                 disk: log.disk.clone(),
+                backed_up: log.index.as_ref().and_then(|index| Some(index.bases.last()?.entry())),
                 receipts: request.receipts.map(|end| parts.receipts.share(end)),
             };
             let archived = Some(log.progress.archived);

@@ -8,7 +8,7 @@ use super::checks::{backup_check, lifecycle, local_checks, pin_check, restorable
 use super::removal::recorded_retention;
 use super::target_status::TargetStatus;
 use crate::common::findings::{Finding, FindingKind, Probe};
-use crate::recovery::core::state::archive_alarms::{lost_moments, write_alarm};
+use crate::recovery::core::state::archive_alarms::{lost_moments, recent_gap, write_alarm};
 use crate::recovery::core::state::{TargetEvent, TargetState};
 
 const COLD: &str = "the newest backup is in cold storage, such as Glacier, so a restore fails until \
@@ -106,7 +106,7 @@ impl TargetStatus {
 }
 
 /// The texts of the findings whose fix follows from their kind.
-fn texts(status: &TargetStatus, state: &TargetState) -> [(FindingKind, Option<String>); 11] {
+fn texts(status: &TargetStatus, state: &TargetState) -> [(FindingKind, Option<String>); 12] {
     let (plan, stored, log) = (&status.plan, &state.stored, state.archive.as_ref());
     let lookup = state.checks.lookup_failure.as_ref().map(ToString::to_string);
     let is_broken = plan.verify && stored.newest.as_ref().is_some_and(|backup| !backup.is_verified);
@@ -127,6 +127,7 @@ fn texts(status: &TargetStatus, state: &TargetState) -> [(FindingKind, Option<St
     [
         (FindingKind::LostMoments, log.and_then(lost_moments)),
         (FindingKind::LogNotStored, log.and_then(|log| write_alarm(log, status.archive.now()))),
+        (FindingKind::ArchiveGap, log.and_then(recent_gap)),
         (FindingKind::BackupInDoubt, lookup.or_else(|| state.checks.check_failure.clone())),
         (cold, stored.is_newest_cold().then(|| COLD.to_owned())),
         (FindingKind::NotVerified, is_broken.then(|| BROKEN_INDEX.to_owned())),
@@ -165,9 +166,10 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
             "to remove them now, if that cluster has stopped and nobody needs its backups, find \
              its timeline with `quorlite backups`; then: quorlite prune --timeline NAME"
         }
-        FindingKind::Shrunk | FindingKind::NotEncrypted | FindingKind::TargetWarning => {
-            "see what the target holds: quorlite backups"
-        }
+        FindingKind::ArchiveGap
+        | FindingKind::Shrunk
+        | FindingKind::NotEncrypted
+        | FindingKind::TargetWarning => "see what the target holds: quorlite backups",
         _ => "fix the cause; then: quorlite backups now",
     };
     let finding = Finding::new(kind, text, fix);

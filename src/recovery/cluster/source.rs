@@ -128,6 +128,14 @@ impl ClusterMember for Handle {
         self.database().last_restore()
     }
 
+    fn has_loaded(&self, archive: usize) -> bool {
+        self.entries().has_loaded_for(archive)
+    }
+
+    fn release_loaded(&self, archive: usize, backed_up: u64) {
+        self.entries().release_loaded_for(archive, backed_up);
+    }
+
     fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) -> bool {
         // With `peers.json`, the operator has given up the writes that no survivor had.
         let stops = term >= self.raft().recovery_term();

@@ -48,6 +48,9 @@ pub(crate) struct UploadFacts {
     pub(crate) is_behind: bool,
     /// Whether those must not wait for the interval.
     pub(crate) is_urgent: bool,
+    /// Whether the source holds a loaded database until the archive has a backup of it. That costs
+    /// disk space, so a follower then polls in every round.
+    pub(crate) has_loaded: bool,
     pub(crate) verification: Verification,
 }
 
@@ -318,7 +321,7 @@ impl UploadCore {
                 None
             }
             Duty::Follow => {
-                let polls = facts.is_behind && now >= self.due;
+                let polls = facts.has_loaded || facts.is_behind && now >= self.due;
                 if polls {
                     self.due = now + self.every.max(ROUND_EVERY);
                 }

@@ -29,6 +29,8 @@ pub(crate) struct VerifiedBackup {
     pub(crate) end: Option<Point>,
     /// The older backup from which the log was shown to reproduce the newest one.
     pub(crate) verified_from: Option<String>,
+    /// The ranges of earlier entries whose states the archive cannot restore.
+    pub(crate) gaps: Vec<[u64; 2]>,
 }
 
 /// Checks the newest backup, and the archive if the target holds one or `has_log` says that it
@@ -49,17 +51,16 @@ pub(crate) fn verify(
                     super::building::rebuild::verify(&archive, temp_dir)?;
                 let (time, end) = (Some(end.time), Some(end));
                 let cluster = archive.cluster().unwrap_or_default().to_owned();
-                (VerifiedBackup { backup, time, end, verified_from }, cluster)
+                let gaps = archive.index.gaps_with_writes();
+                (VerifiedBackup { backup, time, end, verified_from, gaps }, cluster)
             }
             NewestState::Backup(mut candidates) => {
                 candidates.purpose = RestorePurpose::File;
                 let (record, _) = candidates.newest(&temp_dir.join("copy"))?;
                 let time = Some(record.taken_at).filter(|time| *time > 0);
                 let cluster = record.cluster().to_owned();
-                (
-                    VerifiedBackup { backup: record.name, time, end: None, verified_from: None },
-                    cluster,
-                )
+                let (backup, gaps) = (record.name, Vec::new());
+                (VerifiedBackup { backup, time, end: None, verified_from: None, gaps }, cluster)
             }
         };
         // A restore into a new cluster needs the settings too, unless its key is only for the data.

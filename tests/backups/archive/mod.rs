@@ -26,6 +26,8 @@ mod healing;
 mod histories;
 mod indexes;
 #[cfg(test)]
+mod interrupted_loads;
+#[cfg(test)]
 mod later_rows;
 mod lifecycle;
 #[cfg(test)]

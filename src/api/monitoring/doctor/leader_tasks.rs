@@ -29,7 +29,8 @@ const ADD_TARGET: &str =
     "choose a URL such as s3://BUCKET/app or file:///mnt/nas/app; then: quorlite backups add URL";
 
 /// The kinds of the leader's findings that belong to the archive check instead of the backup check.
-const ARCHIVE_FINDINGS: [FindingKind; 2] = [FindingKind::LostMoments, FindingKind::LogNotStored];
+const ARCHIVE_FINDINGS: [FindingKind; 3] =
+    [FindingKind::LostMoments, FindingKind::LogNotStored, FindingKind::ArchiveGap];
 
 pub(super) fn evaluate(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<HealthCheck> {
     if !leader.leads {
@@ -163,9 +164,12 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
     let mut check = HealthCheck::new(name, Tone::Good, "ok", &detail.join(" "));
     let mut findings = target.findings.clone();
     findings.retain(|finding| ARCHIVE_FINDINGS.contains(&finding.kind));
-    if !findings.is_empty() {
-        findings.into_iter().for_each(|finding| check.push(finding));
-    } else if log.timeline.is_none() {
+    let is_failing = findings.iter().any(|finding| finding.kind != FindingKind::ArchiveGap);
+    findings.into_iter().for_each(|finding| check.push(finding));
+    if is_failing {
+        return check;
+    }
+    if log.timeline.is_none() {
         check.push(target_finding(FindingKind::ArchiveStarting, "it has no first backup yet"));
     } else if !lacks_key && let Some(explanation) = &log.not_proven_because {
         // The explanation may contain a number of free bytes. Drop the digits, so that an

@@ -32,7 +32,7 @@ impl Store {
     /// Compacts the log up to the load in entry `id`. The checkpoint record is at that entry, so
     /// earlier entries are not needed here.
     ///
-    /// Entries that an archive still needs are saved first, and a leader pins the loaded database
+    /// Entries that an archive still needs are saved first, and the loaded database is pinned
     /// for each archive's next backup.
     pub(in crate::node::writer) fn after_load(&mut self, id: EntryId) {
         let (unarchived, disk) = (&self.shared.unarchived, self.shared.writer.disk_space());
@@ -40,7 +40,7 @@ impl Store {
         let space = disk.free_bytes.saturating_sub(disk.free_bytes_min) / 2;
         let bodies = &self.saver.bodies().refs().bodies;
         unarchived.save(&self.saver.log().reader(), id.index, bodies, space);
-        if unarchived.archived().is_some() && self.shared.consensus.is_leading() {
+        if unarchived.archived().is_some() {
             for archive in unarchived.archives() {
                 let connection = snapshot::connect(&self.machine.readers().path());
                 let mut source = self.machine.snapshot_source();

@@ -172,7 +172,7 @@ impl Upkeep {
         // directory that the next start does not see.
         os::fs::confirm_directory(store.machine().folder());
         self.return_memory(store.machine().applied().index);
-        self.shared.unarchived.expire(self.shared.consensus.is_leading());
+        self.shared.unarchived.expire();
         store.saver().bodies().refs().expire_peer_refs();
         // The alarm means that a read has found a damaged page since the last check.
         if store.machine().stored().take_alarm() {

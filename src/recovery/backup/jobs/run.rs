@@ -122,6 +122,7 @@ impl BackupTaker {
             ForeignBackups::Present | ForeignBackups::Unknown | ForeignBackups::Absent => {}
         }
         stats::add(Stat::ProviderChecks, 1);
+        release_backed_up_loads(job, catalogue);
         let tag = job.host.content_tag();
         // The log of a file holds the pages that were read, so no new backup must replace them.
         let is_needed = job.host.member().is_some() && !job.host.is_current()
@@ -229,6 +230,16 @@ impl BackupTaker {
         stage::stage(content, job, data_dir)
             .inspect(|_| stats::add(Stat::ProviderCopies, 1))
             .inspect_err(|_| stats::add(Stat::ProviderCopiesFailed, 1))
+    }
+}
+
+/// An earlier leader may have backed up a load whose state this node still holds. That state must
+/// not become the newest backup.
+fn release_backed_up_loads(job: Job<'_>, catalogue: &Catalogue) {
+    if let (Some(member), Some(log), Some(newest)) =
+        (job.host.member(), &job.plan.log, catalogue.newest())
+    {
+        member.release_loaded(log.number, newest.index);
     }
 }
 

@@ -73,7 +73,9 @@ impl TargetStatus {
         let (label, place) = (self.label(), self.destination.to_string());
         let warning = match error {
             Some(_) => None,
-            None => self.describe_findings(|kind| kind == FindingKind::NotRestorable),
+            None => self.describe_findings(|kind| {
+                matches!(kind, FindingKind::NotRestorable | FindingKind::ArchiveGap)
+            }),
         };
         TargetOutcome { label, place, result: result.to_owned(), backup, error, warning }
     }

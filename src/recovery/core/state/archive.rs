@@ -411,16 +411,7 @@ impl ArchiveState {
 
     /// The ranges of entries that cannot be restored: from a break up to the next backup.
     pub(crate) fn gaps(&self) -> Vec<[u64; 2]> {
-        let Some(index) = &self.index else { return Vec::new() };
-        let gaps = index.breaks.iter().filter_map(|log_break| {
-            match index.bases.iter().map(BaseBackup::entry).find(|entry| *entry >= log_break.last) {
-                Some(backed_up) => {
-                    (backed_up > log_break.first).then(|| [log_break.first, backed_up - 1])
-                }
-                None => (!log_break.is_load).then_some([log_break.first, self.progress.archived]),
-            }
-        });
-        gaps.collect()
+        self.index.as_ref().map_or_default(|index| index.gaps(self.progress.archived))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::archive::ArchiveState;
-use crate::recovery::restore::format::index::ReplayCheck;
+use crate::recovery::restore::format::index::{ReplayCheck, describe_gap};
 use crate::recovery::restore::format::loss::ArchiveLoss;
 
 const LOST: &str = "the archive has lost a file";
@@ -21,6 +21,13 @@ pub(crate) fn alarm(log: &ArchiveState, now: Duration) -> Option<String> {
 pub(crate) fn lost_moments(log: &ArchiveState) -> Option<String> {
     let all = [loss_alarm(log), earlier_alarm(log)];
     all.into_iter().flatten().reduce(|lost, other| format!("{lost}. Also, {other}"))
+}
+
+/// The note about the gap that the newest backup has ended, if points in time were lost in it.
+pub(crate) fn recent_gap(log: &ArchiveState) -> Option<String> {
+    let index = log.index.as_ref()?;
+    let (gap, newest) = (index.gaps_with_writes().pop()?, index.bases.last()?);
+    (gap[1] + 1 == newest.entry()).then(|| describe_gap(gap))
 }
 
 /// Like [`alarm`], without the lost points in time.

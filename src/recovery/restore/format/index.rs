@@ -377,6 +377,33 @@ impl ArchiveIndex {
         self.breaks.iter().find(|gap| from < to && gap.last > from && gap.first <= to)
     }
 
+    /// The ranges of entries that cannot be restored: from a break up to the next backup, or else
+    /// up to `archived`, the last entry of the log.
+    pub(crate) fn gaps(&self, archived: u64) -> Vec<[u64; 2]> {
+        let gap = |log_break: &LogBreak| match self.backup_after(log_break).map(BaseBackup::entry) {
+            Some(entry) => (entry > log_break.first).then(|| [log_break.first, entry - 1]),
+            None => (!log_break.is_load).then_some([log_break.first, archived]),
+        };
+        self.breaks.iter().filter_map(gap).collect()
+    }
+
+    /// The gaps that a backup has ended, and in which the data differed from that backup.
+    pub(crate) fn gaps_with_writes(&self) -> Vec<[u64; 2]> {
+        let gap = |log_break: &LogBreak| {
+            let backup = self.backup_after(log_break)?;
+            (backup.start.applied_state.changed.index > log_break.first)
+                .then(|| [log_break.first, backup.entry() - 1])
+        };
+        let mut gaps: Vec<_> = self.breaks.iter().filter_map(gap).collect();
+        // One backup may end several breaks.
+        gaps.dedup_by_key(|gap| gap[1]);
+        gaps
+    }
+
+    fn backup_after(&self, log_break: &LogBreak) -> Option<&BaseBackup> {
+        self.bases.iter().find(|backup| backup.entry() >= log_break.last)
+    }
+
     /// Returns the pairs of consecutive backups between which the log is complete, newest first.
     /// `archived` is the last entry of the log.
     pub(crate) fn verifiable(&self, archived: u64) -> impl Iterator<Item = &[BaseBackup; 2]> {
@@ -469,6 +496,14 @@ pub(in crate::recovery::restore) fn is_run_of(run: &str, timeline: &str) -> bool
 /// Whether text from the target may become part of a file name.
 pub(crate) fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+/// Describes one of [`ArchiveIndex::gaps_with_writes`].
+pub(crate) fn describe_gap([first, last]: [u64; 2]) -> String {
+    format!(
+        "the archive has a gap: the states after entries {first} to {last} cannot be restored from \
+         it. The later states include their writes"
+    )
 }
 
 #[cfg(test)]
