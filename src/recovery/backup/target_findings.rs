@@ -166,10 +166,12 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
             "to remove them now, if that cluster has stopped and nobody needs its backups, find \
              its timeline with `quorlite backups`; then: quorlite prune --timeline NAME"
         }
-        FindingKind::ArchiveGap
-        | FindingKind::Shrunk
-        | FindingKind::NotEncrypted
-        | FindingKind::TargetWarning => "see what the target holds: quorlite backups",
+        FindingKind::ArchiveGap => {
+            "wait for the next full backup; to see what can be restored: quorlite backups"
+        }
+        FindingKind::Shrunk | FindingKind::NotEncrypted | FindingKind::TargetWarning => {
+            "see what the target holds: quorlite backups"
+        }
         _ => "fix the cause; then: quorlite backups now",
     };
     let finding = Finding::new(kind, text, fix);
