@@ -20,6 +20,7 @@ use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
+use crate::common::os;
 
 /// Lists the members, with a short timeout for nodes that are down.
 const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";
@@ -33,9 +34,6 @@ const STEPDOWN_RETRIES_MAX: u32 = 2;
 
 /// The polling interval while waiting for a new leader.
 const POLL_EVERY: Duration = Duration::from_millis(100);
-
-/// The polling interval while waiting for a takeover or rejoin.
-const RECOVERY_POLL_EVERY: Duration = Duration::from_millis(200);
 
 const RECOVERY_HELP: &str = "Acts only on the node given with -H. See quorlite help cluster.";
 
@@ -275,7 +273,7 @@ fn start_and_wait(
     let _spinner = session.terminal.spinner("waiting for the node");
     let began = Instant::now();
     while began.elapsed() < wait {
-        sleep(RECOVERY_POLL_EVERY);
+        sleep(os::poll_pause(began));
         // The node does not respond while it restarts.
         let Ok(state) = session.client.fetch(operation) else { continue };
         let RecoveryResponse { progress, failure, .. } = read(&state).unwrap_or_default();

@@ -28,8 +28,8 @@ use crate::client::input::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
 use crate::client::terminal;
-use crate::common::os::SpaceSource;
 use crate::common::os::fs::File;
+use crate::common::os::{self, SpaceSource};
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::url_in;
 use crate::engine::check::scrub::Finding;
@@ -40,9 +40,6 @@ const STATE: &str = "status?key=store.quorlite.scrub";
 
 /// How long a repaired node may take to apply its pending entries and to clear its damage report.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The polling interval.
-const POLL_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct ScrubCommand {
@@ -92,8 +89,9 @@ impl RepairCommand {
         if self.no_wait {
             return Ok(());
         }
+        let began = Instant::now();
         let state = loop {
-            sleep(POLL_EVERY);
+            sleep(os::poll_pause(began));
             let state = fetch_state(session)?;
             if !state.repairing {
                 break state;
@@ -119,6 +117,7 @@ fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
     let before = read(&session.client.fetch(STATE)?).ok().map(|state: ScrubState| state.finished);
     session.client.pin_node();
     begin(session, "scrub")?;
+    let began = Instant::now();
     loop {
         let state = fetch_state(session)?;
         if Some(state.finished) > before {
@@ -129,7 +128,7 @@ fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
         {
             return Err(Failure::refused(reason));
         }
-        sleep(POLL_EVERY);
+        sleep(os::poll_pause(began));
     }
 }
 
@@ -184,7 +183,7 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
         );
         has_unread_target = !unread.is_empty();
         for error in unread {
-            terminal::warn(error.with_dir_advice(&temp_dir, crate::common::os::SET_TMPDIR));
+            terminal::warn(error.with_dir_advice(&temp_dir, os::SET_TMPDIR));
         }
     }
     failure.map_or(Ok(()), Err)?;
@@ -199,9 +198,9 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
     }
     writeln!(session.output, "{healed}")?;
     session.output.flush()?;
-    let (mut state, until) = (scrub(session)?, Instant::now() + RECOVERY_TIMEOUT);
-    while check_undamaged(&state).is_err() && Instant::now() < until {
-        sleep(POLL_EVERY);
+    let (mut state, began) = (scrub(session)?, Instant::now());
+    while check_undamaged(&state).is_err() && began.elapsed() < RECOVERY_TIMEOUT {
+        sleep(os::poll_pause(began));
         state = fetch_state(session)?;
     }
     check_undamaged(&state)

@@ -74,3 +74,9 @@ pub fn patience(usual: Duration) -> Duration {
 pub(crate) fn backoff(first: Duration, max: Duration, retries: u32) -> Duration {
     first.saturating_mul(2_u32.saturating_pow(retries)).min(max)
 }
+
+/// Returns the pause before the next poll of an operation that `began` at that time. It adds about a
+/// tenth to a short operation, and a long one is polled five times a second.
+pub(crate) fn poll_pause(began: Instant) -> Duration {
+    (began.elapsed() / 10).clamp(Duration::from_millis(10), Duration::from_millis(200))
+}

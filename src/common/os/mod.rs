@@ -30,7 +30,7 @@ mod threads;
 mod worker;
 
 pub(crate) use clock::{
-    SET_SINCE, backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds,
+    SET_SINCE, backoff, milliseconds, poll_pause, run_queue_time, thread_time, unix_milliseconds,
 };
 pub use clock::{now, patience, since, wall_clock};
 pub use disk_space::SpaceSource;

@@ -1,9 +1,10 @@
 //! Compares database digests across nodes. A node that differs from the majority is damaged.
 //!
 //! A digest is the SHA-256 of a dump of the database. The nodes compute it as of a future log
-//! entry, so that a busy node can open a snapshot at exactly that entry. Idle nodes never reach the
-//! entry, and use their current state. Two digests are compared only if their last change is the
-//! same entry. A digest reads the whole database, so the caller polls for the result.
+//! entry, so that a busy node can open a snapshot at exactly that entry. Nodes that do not reach the
+//! entry in time use their current state, and an idle cluster first tries its current entry. Two
+//! digests are compared only if their last change is the same entry. A digest reads the whole
+//! database, so the caller polls for the result.
 //!
 //! Releases with different dump formats have different digests of equal data. Each request and each
 //! response therefore specifies its version of the format, and a node with another version is not
@@ -35,9 +36,6 @@ const ENTRY_WAIT: Duration = Duration::from_secs(3);
 
 /// Time over which the rate of entries is measured.
 const RATE_OVER: Duration = Duration::from_millis(300);
-
-/// Polling interval for a peer's digest.
-const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Longest wait for the digest of another node.
 const DIGEST_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -199,7 +197,7 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
         Err(error) => return Comparison::Unknown(format!("this node has no digest: {error}")),
     };
     let mut digests = BTreeMap::from([(own_id.to_owned(), own_digest.sha256.clone())]);
-    // Healthy nodes can stop at different entries if a write arrives just as `ENTRY_WAIT` ends. The
+    // Healthy nodes can stop at different entries if a write arrives between their snapshots. The
     // first attempt therefore counts only if it has the digest of every peer that accepted.
     // `peers_min` does not count this node's own digest.
     let peers_min = if attempt == 1 { accepted.len() } else { 1 };
@@ -219,13 +217,24 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
     compare_digests(own_id, &digests, others.len() + 1, own_digest.id.index)
 }
 
-/// Picks an index that no node has applied yet and that a busy cluster reaches soon.
+/// Measures the rate of entries, and picks the index of the digests.
 fn choose_index(shared: &SharedState, attempt: u64) -> Index {
     let before = shared.writer.applied();
     std::thread::sleep(RATE_OVER);
     let now = shared.writer.applied().max(shared.consensus.with_raft(|view| view.commit));
-    // Allow for twice the entries that arrived during the pause, and for more with each attempt.
-    now + 2 + (now - before.min(now)) * attempt * 2
+    index_after(now, now.saturating_sub(before), attempt)
+}
+
+/// Returns an index that no node has passed and that the cluster reaches soon, if `arrived` entries
+/// have led up to `now` during [`RATE_OVER`].
+fn index_after(now: Index, arrived: u64, attempt: u64) -> Index {
+    // An idle cluster would wait in vain for a later entry. If a write does come between the nodes'
+    // snapshots, their last changes differ, and the next attempt follows.
+    if arrived == 0 && attempt == 1 {
+        return now;
+    }
+    // Allow for twice the entries that have arrived, and for more with each attempt.
+    now + 2 + arrived * attempt * 2
 }
 
 /// Calls `digest` once. Checks the format version of every response, because the peer may have
@@ -248,7 +257,7 @@ fn await_digest(
         if let Some(digest) = call_digest(handle, address, request)?.digest {
             return Ok(digest);
         }
-        std::thread::sleep(ASK_EVERY);
+        std::thread::sleep(os::poll_pause(began));
     }
     Err(PeerDigestError::TooSlow)
 }
@@ -303,6 +312,12 @@ mod tests {
         assert_eq!(verdict(&two, 3), split);
         let few = [("1", "b"), ("2", "a"), ("3", "a")];
         assert!(matches!(verdict(&few, 5), Comparison::Split { .. }), "two of five");
+    }
+
+    #[test]
+    fn only_the_first_attempt_of_an_idle_cluster_waits_for_no_entry() {
+        assert_eq!(index_after(9, 0, 1), 9);
+        assert!(index_after(9, 0, 2) > 9 && index_after(9, 1, 1) > 9);
     }
 
     #[test]
