@@ -270,6 +270,8 @@ impl Scrubber {
         let bytes_max = (rate / SLICES_PER_SECOND).min(SLICE_BYTES_MAX);
         let mut first = 1;
         let mut database = String::new();
+        // A damaged node must quickly find all of its bad pages, also once the first are healed.
+        let mut is_urgent = false;
         loop {
             let began = Instant::now();
             let (name, pages, read) = self.with_slice(|slice| {
@@ -293,7 +295,8 @@ impl Scrubber {
             }
             let (done, total) = (totals.pages, u64::from(pages));
             self.publish(|state| state.status.running = Some((done, total)));
-            self.throttle(read.bytes, began)?;
+            is_urgent |= self.shared.damage().is_some();
+            self.throttle(if is_urgent { 0 } else { read.bytes }, began)?;
             // A scrub takes hours, and a damaged node must not wait that long to be healed.
             if std::mem::take(&mut self.has_corrupt_read) {
                 self.check_unhealed();
@@ -400,14 +403,9 @@ impl Scrubber {
 
     /// Sleeps long enough to keep within the rate limit.
     fn throttle(&mut self, bytes: u64, began: Instant) -> Result<(), ScrubError> {
-        // A damaged node is not throttled, because it must quickly find all of its bad pages.
-        let is_urgent = self.shared.damage().is_some();
-        let time = match self.settings.rate {
-            Some(rate) if !is_urgent => {
-                Duration::from_millis(bytes.saturating_mul(1000) / rate.max(1))
-            }
-            Some(_) | None => Duration::ZERO,
-        };
+        let time = self.settings.rate.map_or(Duration::ZERO, |rate| {
+            Duration::from_millis(bytes.saturating_mul(1000) / rate.max(1))
+        });
         self.wait(time.saturating_sub(began.elapsed()))
     }
 
