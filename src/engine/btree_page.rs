@@ -57,6 +57,11 @@ impl BtreePage {
         if is_known { Ok(page) } else { Err(Unusual) }
     }
 
+    /// The usable bytes of the page.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     pub(crate) fn is_index(&self) -> bool {
         matches!(self.kind(), INDEX_INTERIOR | INDEX_LEAF)
     }

@@ -142,7 +142,7 @@ impl Comparison {
         purpose: Purpose,
     ) -> Result<Self, DiffError> {
         let (mut old, mut new) = (open(files[0])?, open(files[1])?);
-        let changed = Arc::new(find_filters(files, [&old, &new])?);
+        let changed = Arc::new(find_filters(files, [&old, &new], tables)?);
         for side in [&mut old, &mut new] {
             side.changed = Arc::clone(&changed);
             // A restore also pairs unchanged rows, so it needs a usable key in every row.

@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `comparison` | finds all differences, and orders the statements of the script |
 //! | `report` | formats the differences as text and as JSON |
-//! | `narrowing` | skips the rows on unchanged pages, if the changed pages are known |
+//! | `narrowing` | skips the rows on unchanged pages |
 //! | `rows` | pairs the rows of a table, and counts or writes their differences |
 //! | `exact_text` | reads and writes UTF-16 text that does not survive SQLite's conversion |
 //! | `sample` | estimates how many rows of an earlier state a database still has |

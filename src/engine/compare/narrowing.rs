@@ -1,33 +1,40 @@
 //! Narrows a comparison to the rows on changed pages, so that it need not scan whole tables.
 //!
-//! The changed pages are known only if both files are virtual databases (database states shown to
-//! SQLite through a VFS), and `engine::virtual_file` has a record of the pages in which the two may
-//! differ. `changed_rows` then finds the keys of the changed rows, and this module turns them into
-//! one filter for each table. A table that gets no filter is compared in full.
+//! The changed pages are known if both files are virtual databases (database states shown to SQLite
+//! through a VFS), and `engine::virtual_file` has a record of the pages in which the two may differ.
+//! Otherwise the pages of the selected tables are compared. `changed_rows` finds the keys of the
+//! changed rows, and this module turns them into one filter for each table. A table that gets no
+//! filter is compared in full.
 
+use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::DiffError;
 use crate::engine::compare::changed_rows::{
-    ChangedRow, Presence, RowFilter, RowFinder, RowKey, TableRows,
+    ChangedRow, ChangedRows, Presence, RowFilter, RowFinder, RowKey, TableRows,
 };
 use crate::engine::compare::schema::{FileSchema, SchemaObject, TableFilters};
 use crate::engine::sql::schema_sql::quote_name;
 use crate::engine::sql::virtual_module::RowStorage;
+use crate::engine::state_pages::{FileState, StatePages};
 use crate::engine::virtual_file::{self, RelatedStates};
 
+/// Smaller databases are scanned within milliseconds, so their pages are not compared first.
+const COMPARED_BYTES_MIN: u64 = 4 << 20;
+
 /// Returns a filter for each table whose changed rows are known. Rows outside a table's filter are
-/// equal in both databases.
+/// equal in both databases. If tables are `selected`, the others may get no filter.
 pub(super) fn find_filters(
     files: [&Path; 2],
     schemas: [&FileSchema; 2],
+    selected: &[String],
 ) -> Result<TableFilters, DiffError> {
     let mut filters = TableFilters::default();
-    let Some(RelatedStates { states, changed }) = virtual_file::related(files) else {
+    let diff = find_rows(files, selected);
+    let Some(diff) = diff.map_err(|error| DiffError::Unreadable(error.to_string()))? else {
         return Ok(filters);
     };
-    let diff = RowFinder::default().compare(states.each_ref(), &changed, &|_| true);
-    let diff = diff.map_err(|error| DiffError::Unreadable(error.to_string()))?;
     for (table, filter) in diff.filters() {
         if let TableRows::Only(rows) = diff.for_table(table)
             && finds_all(schemas, table, &filter, rows)
@@ -45,6 +52,29 @@ pub(super) fn find_filters(
         }
     }
     Ok(filters)
+}
+
+/// Returns `None` if all tables are to be scanned.
+fn find_rows(files: [&Path; 2], selected: &[String]) -> io::Result<Option<ChangedRows>> {
+    let mut finder = RowFinder::default();
+    if let Some(RelatedStates { states, changed }) = virtual_file::related(files) {
+        return finder.compare(states.each_ref(), &changed, &|_| true).map(Some);
+    }
+    let [Some(first), Some(second)] = files.map(large_state) else { return Ok(None) };
+    let wants = |table: &str| {
+        selected.is_empty() || selected.iter().any(|name| name.eq_ignore_ascii_case(table))
+    };
+    finder.compare_pages([&first, &second], &wants).map(Some)
+}
+
+/// Returns the pages of a database, unless it is small. If they cannot be read, SQLite reports why.
+fn large_state(path: &Path) -> Option<Arc<dyn StatePages>> {
+    let state: Arc<dyn StatePages> = match virtual_file::pages_at(path) {
+        Some(state) => state,
+        None => Arc::new(FileState::open(path).ok()?),
+    };
+    let bytes = u64::from(state.pages()) * u64::from(state.page_bytes());
+    (bytes >= COMPARED_BYTES_MIN).then_some(state)
 }
 
 /// Whether `filter` selects all the changed `rows` in both databases. SQL does not find a key whose

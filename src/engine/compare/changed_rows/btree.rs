@@ -165,6 +165,28 @@ impl<'s> BtreeReader<'s> {
         Ok(())
     }
 
+    /// Whether this state has the same bytes under the number of `page`. Here and in
+    /// [`Self::shares_overflow`], a page that cannot be read counts as different.
+    pub(super) fn has_page(&self, page: &BtreePage) -> bool {
+        self.read(page.number).is_ok_and(|bytes| bytes == page.bytes())
+    }
+
+    /// Whether `other` continues the record of a cell on the same pages, with the same bytes.
+    pub(super) fn shares_overflow(
+        &self,
+        other: &BtreeReader<'_>,
+        cell: &BtreeCell<'_>,
+    ) -> Result<bool, BtreeError> {
+        // The next page of the chain in `other`, as long as the chains are equal.
+        let mut next = Some(cell.first_overflow);
+        self.overflow(cell, &mut |number, part| {
+            let page = next.filter(|next| *next == number).and_then(|_| other.read(number).ok());
+            let equal = page.filter(|page| page[4..].starts_with(part));
+            next = equal.and_then(|page| number_at(&page, 0).ok());
+        })?;
+        Ok(next.is_some())
+    }
+
     /// Returns the usable bytes of a page, which are at least 480.
     fn read(&self, number: u32) -> Result<Vec<u8>, BtreeError> {
         if !self.may_hold_rows(number) {

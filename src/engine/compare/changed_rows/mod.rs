@@ -11,15 +11,20 @@
 //! list contains it. As long as a changed page is unaccounted for in this way, more pages are read
 //! to improve the hints and the walks are repeated.
 //!
+//! If the changed pages are unknown, as for a backup file and the live database, each wanted table
+//! is first compared page by page, which needs no hints.
+//!
 //! | file | purpose |
 //! |---|---|
 //! | `btree` | reads the cells, the overflow pages and the free list of a state |
+//! | `differing` | compares the pages of one b-tree |
 //! | `parents` | stores and improves the hints |
 //! | `trees` | lists the b-trees in a schema |
 //! | `walk` | walks one b-tree in both states |
 //! | `rows` | collects the keys that differ, and builds the SQL that selects them |
 
 pub(crate) mod btree;
+mod differing;
 mod parents;
 mod rows;
 #[cfg(test)]
@@ -33,9 +38,10 @@ use std::io;
 use std::sync::Arc;
 
 use self::btree::BtreeReader;
+use self::differing::differing_pages;
 use self::parents::{PageParents, ParentSearch};
 use self::rows::RowCollector;
-use self::trees::SchemaTrees;
+use self::trees::{SchemaTrees, TableTree};
 use self::walk::PairWalk;
 use crate::common::memory;
 use crate::engine::btree_page::BtreeError;
@@ -82,14 +88,60 @@ impl RowFinder {
         changed: &BTreeSet<u32>,
         wants: &dyn Fn(&str) -> bool,
     ) -> io::Result<ChangedRows> {
-        match self.find(states, changed, wants) {
-            Ok(rows) => Ok(rows),
-            Err(BtreeError::Read(error)) => Err(error),
-            Err(BtreeError::Unusual) => {
-                let (tables, trees) = (BTreeMap::new(), Arc::default());
-                Ok(ChangedRows { tables, trees })
-            }
+        ChangedRows::or_any(self.find(states, changed, wants))
+    }
+
+    /// Like `compare`, for states whose changed pages are unknown. It reads all pages of the wanted
+    /// tables.
+    pub(crate) fn compare_pages(
+        &mut self,
+        states: [&Arc<dyn StatePages>; 2],
+        wants: &dyn Fn(&str) -> bool,
+    ) -> io::Result<ChangedRows> {
+        ChangedRows::or_any(self.find_by_pages(states, wants))
+    }
+
+    fn find_by_pages(
+        &mut self,
+        states: [&Arc<dyn StatePages>; 2],
+        wants: &dyn Fn(&str) -> bool,
+    ) -> Result<ChangedRows, BtreeError> {
+        let readers = [&BtreeReader::open(states[0])?, &BtreeReader::open(states[1])?];
+        let [first, second] = self.read_trees(readers)?;
+        let mut found = TableCollector::new();
+        for root in first.roots() {
+            let Some(table) = first.shared_table(&second, root).filter(|tree| wants(&tree.name))
+            else {
+                continue;
+            };
+            let suspects = match differing_pages(readers, root) {
+                Err(BtreeError::Unusual) => continue,
+                suspects => suspects?,
+            };
+            let mut walk = PairWalk {
+                readers,
+                suspects,
+                unvisited: &mut BTreeSet::new(),
+                parents: &mut self.parents,
+                hashes: &self.hashes,
+                is_exact: true,
+            };
+            found.add(&mut walk, root, table)?;
         }
+        Ok(ChangedRows { tables: found.tables, trees: second })
+    }
+
+    /// Lists the b-trees of both states, if their pages can be compared.
+    fn read_trees(
+        &mut self,
+        readers: [&BtreeReader<'_>; 2],
+    ) -> Result<[Arc<SchemaTrees>; 2], BtreeError> {
+        if !readers[0].has_layout_of(readers[1]) {
+            return Err(BtreeError::Unusual);
+        }
+        let first = SchemaTrees::read(readers[0], &self.hashes, &self.trees)?;
+        self.trees = SchemaTrees::read(readers[1], &self.hashes, &first)?;
+        Ok([first, Arc::clone(&self.trees)])
     }
 
     /// Like `compare`, but fails if the b-trees cannot be compared directly.
@@ -100,12 +152,7 @@ impl RowFinder {
         wants: &dyn Fn(&str) -> bool,
     ) -> Result<ChangedRows, BtreeError> {
         let readers = [&BtreeReader::open(states[0])?, &BtreeReader::open(states[1])?];
-        if !readers[0].has_layout_of(readers[1]) {
-            return Err(BtreeError::Unusual);
-        }
-        let first = SchemaTrees::read(readers[0], &self.hashes, &self.trees)?;
-        let second = SchemaTrees::read(readers[1], &self.hashes, &first)?;
-        self.trees = Arc::clone(&second);
+        let [first, second] = self.read_trees(readers)?;
         let searches = self.parents.prepare(states[0].pages().max(states[1].pages()))?;
         let (mut tables, mut unvisited) = (BTreeMap::new(), BTreeSet::new());
         for search in searches {
@@ -118,6 +165,7 @@ impl RowFinder {
                 unvisited: &mut unvisited,
                 parents: &mut self.parents,
                 hashes: &self.hashes,
+                is_exact: false,
             };
             tables = walk_all(&mut walk, [&first, &second], wants)?;
             readers.iter().try_for_each(|reader| reader.remove_free(&mut unvisited))?;
@@ -137,25 +185,61 @@ fn walk_all(
     [first, second]: [&SchemaTrees; 2],
     wants: &dyn Fn(&str) -> bool,
 ) -> Result<BTreeMap<String, TableRows>, BtreeError> {
-    let mut tables = BTreeMap::new();
-    let mut bytes_left = memory::scaled(KEYS_BYTES_MAX).max(KEYS_BYTES_MIN);
-    for (root, table) in &first.by_root {
-        let other = second.by_root.get(root);
-        let table = table.as_ref().filter(|tree| other == Some(table) && wants(&tree.name));
-        let mut rows = table.map(|table| RowCollector::new(table.key.len(), bytes_left));
-        walk.run(*root, if other.is_some() { Presence::Both } else { Presence::First }, &mut rows)?;
-        if let (Some(table), Some(rows)) = (table, rows) {
-            bytes_left = rows.bytes_left;
-            tables.insert(table.name.clone(), rows.finish());
+    let mut found = TableCollector::new();
+    for root in first.roots() {
+        match first.shared_table(second, root).filter(|tree| wants(&tree.name)) {
+            Some(table) => found.add(walk, root, table)?,
+            None if second.by_root.contains_key(&root) => {
+                walk.run(root, Presence::Both, &mut None)?;
+            }
+            None => walk.run(root, Presence::First, &mut None)?,
         }
     }
     for root in second.by_root.keys().filter(|root| !first.by_root.contains_key(root)) {
         walk.run(*root, Presence::Second, &mut None)?;
     }
-    Ok(tables)
+    Ok(found.tables)
+}
+
+/// The changed rows of the tables that have been walked. Their keys share one memory limit.
+struct TableCollector {
+    tables: BTreeMap<String, TableRows>,
+    bytes_left: usize,
+}
+
+impl TableCollector {
+    fn new() -> Self {
+        let bytes_left = memory::scaled(KEYS_BYTES_MAX).max(KEYS_BYTES_MIN);
+        Self { tables: BTreeMap::new(), bytes_left }
+    }
+
+    /// Walks a table that both states have at `root`.
+    fn add(
+        &mut self,
+        walk: &mut PairWalk<'_>,
+        root: u32,
+        table: &TableTree,
+    ) -> Result<(), BtreeError> {
+        let mut rows = Some(RowCollector::new(table.key.len(), self.bytes_left));
+        walk.run(root, Presence::Both, &mut rows)?;
+        if let Some(rows) = rows {
+            self.bytes_left = rows.bytes_left;
+            self.tables.insert(table.name.clone(), rows.finish());
+        }
+        Ok(())
+    }
 }
 
 impl ChangedRows {
+    /// If the b-trees could not be compared directly, any row may have changed.
+    fn or_any(found: Result<Self, BtreeError>) -> io::Result<Self> {
+        match found {
+            Ok(rows) => Ok(rows),
+            Err(BtreeError::Read(error)) => Err(error),
+            Err(BtreeError::Unusual) => Ok(Self { tables: BTreeMap::new(), trees: Arc::default() }),
+        }
+    }
+
     pub(crate) fn for_table(&self, table: &str) -> &TableRows {
         self.tables.get(&table.to_ascii_lowercase()).unwrap_or(&TableRows::Any)
     }

@@ -133,12 +133,47 @@ fn changed_pages_yield_exactly_the_changed_rows() {
                     TableRows::Any => assert_ne!(old_schema, new_schema, "{context}"),
                 }
             }
+            let states = [&a.shared(), &b.shared()];
+            let by_pages = RowFinder::default().compare_pages(states, &|_| true).unwrap();
+            for (table, (first, second)) in TABLES.iter().zip(first.iter().zip(second)) {
+                if let TableRows::Only(rows) = by_pages.for_table(table) {
+                    assert_eq!(*rows, differing(first, second), "{context}");
+                }
+            }
             if step % 4 == 3 {
                 let whole = [a, b].map(|state| VirtualDatabase::read_only(state.shared()));
                 assert_eq!(script(&MemoryState::related([a, b])), script(&whole), "{context}");
             }
         }
     }
+}
+
+#[test]
+fn large_files_are_narrowed_to_the_rows_on_their_differing_pages() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+    let connection = create(&new, "");
+    let fill = "WITH s(k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM s WHERE k < 4000)
+        INSERT INTO numbered SELECT k, zeroblob(1400), 2 FROM s;
+        INSERT INTO clustered(k, v, n) SELECT k, 'v', 2 FROM numbered;
+        INSERT INTO json_each(k, v, n) SELECT k, 'v', 2 FROM numbered";
+    connection.execute_batch(fill).unwrap();
+    std::fs::copy(&new, &old).unwrap();
+    // The first statement changes only an overflow page, and the last one all pages of its table.
+    let change = "UPDATE numbered SET n = 3 WHERE k = 2000; DELETE FROM clustered WHERE k = 7;
+        UPDATE json_each SET n = 3";
+    connection.execute_batch(change).unwrap();
+    let comparison = Comparison::exact([&old, &new], &[]).unwrap();
+    for (table, is_narrowed, rows) in
+        [("numbered", true, 1), ("clustered", true, 1), ("json_each", false, 4000)]
+    {
+        assert_eq!(comparison.old.changed.get(table).is_some(), is_narrowed, "{table}");
+        let counts = comparison.find("table", table).unwrap().rows.as_ref().unwrap();
+        assert_eq!(counts.total(), rows, "{table}");
+    }
+    let selected = Comparison::exact([&old, &new], &["Clustered".to_owned()]).unwrap();
+    let filters = &selected.old.changed;
+    assert!(filters.get("clustered").is_some() && filters.get("numbered").is_none());
 }
 
 #[test]

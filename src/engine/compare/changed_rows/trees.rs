@@ -74,6 +74,12 @@ impl SchemaTrees {
         }
     }
 
+    /// Returns the table at `root`, if `other` has it there with the same definition.
+    pub(super) fn shared_table(&self, other: &Self, root: u32) -> Option<&TableTree> {
+        let table = self.by_root.get(&root)?;
+        table.as_ref().filter(|_| other.by_root.get(&root) == Some(table))
+    }
+
     pub(super) fn roots(&self) -> Vec<u32> {
         self.by_root.keys().copied().collect()
     }

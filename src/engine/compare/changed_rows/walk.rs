@@ -32,6 +32,9 @@ pub(super) struct PairWalk<'w> {
     pub(super) unvisited: &'w mut BTreeSet<u32>,
     pub(super) parents: &'w mut PageParents,
     pub(super) hashes: &'w RandomState,
+    /// Whether the suspects are exact. The walk then need not account for the changed pages, and
+    /// ends when it stops collecting rows.
+    pub(super) is_exact: bool,
 }
 
 impl PairWalk<'_> {
@@ -56,6 +59,9 @@ impl PairWalk<'_> {
         }
         while let Some(level) = levels.pop() {
             for (number, presence) in level {
+                if self.is_exact && rows.is_none() {
+                    return Ok(());
+                }
                 if self.skips(number, presence) {
                     continue;
                 }
