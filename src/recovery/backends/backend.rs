@@ -77,6 +77,12 @@ pub trait StorageBackend: Send + Sync {
         true
     }
 
+    /// Whether a directory of any size is listed with one request, and that costs about as much as
+    /// a `stat`.
+    fn lists_at_once(&self) -> bool {
+        false
+    }
+
     /// Returns only the [version](FileMetadata::version), which some backends can determine more
     /// cheaply than a full `stat`.
     fn version(&self, name: &str) -> Result<Option<String>, BackendError> {

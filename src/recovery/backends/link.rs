@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::bucket::LearnedService;
+use super::recent_answers::RecentAnswers;
 use crate::common::disk::durable;
 use crate::common::disk::pacing::{APPENDED_CHUNK_BYTES, WriteBehind};
 use crate::common::os;
@@ -58,13 +59,14 @@ pub(crate) struct Link {
     database_bytes: Arc<Mutex<Option<u64>>>,
     /// What the responses of an object store have revealed, such as its clock offset.
     pub(super) service: Arc<LearnedService>,
+    /// What a target of `ssh` or `rclone` has just answered.
+    pub(super) answers: Arc<Mutex<RecentAnswers>>,
     /// Set if all backends use the connections of the first one.
     pub(super) shared_agent: Option<Arc<OnceLock<ureq::Agent>>>,
 }
 
 impl Link {
-    /// Returns a link that shares the rate limit and `service` with this one, but not the waiter or
-    /// the database size.
+    /// Returns a link that shares everything with this one except the waiter and the database size.
     pub(crate) fn fork(&self) -> Self {
         Self { waiter: Arc::default(), database_bytes: Arc::default(), ..self.clone() }
     }

@@ -15,6 +15,7 @@
 //! | `folder` | the directory backend, for a local or network disk |
 //! | `command` | the backend that runs the operator's commands |
 //! | `remote` | a directory that `ssh` or `rclone` reaches |
+//! | `recent_answers` | what such a target has just answered, so that it is not asked again |
 //! | `s3`, `gcs`, `bucket` | the two object stores, and the code that they share |
 //! | `facts` | observations about a target that survive restarts |
 //! | `hashing` | counting and hashing a stream |
@@ -30,6 +31,7 @@ pub(crate) mod fuzz;
 mod gcs;
 pub(crate) mod hashing;
 mod link;
+mod recent_answers;
 mod remote;
 mod s3;
 pub(crate) mod series;

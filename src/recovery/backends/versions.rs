@@ -269,6 +269,10 @@ impl StorageBackend for VersionedBackend {
         self.backend.reports_versions()
     }
 
+    fn lists_at_once(&self) -> bool {
+        self.backend.lists_at_once()
+    }
+
     fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
         self.backend.stat(&self.current(name)?)
     }

@@ -10,9 +10,11 @@ use crate::support::skipping::skip_if_missing;
 /// A shell would run something for each part of this name, and U+201B is an escape for `rclone`.
 const ODD: &str = "-a b/'$(touch hit)';\"`touch hit`\"*\u{201b}\u{201b}-\u{201b}.db";
 
-/// Like `ssh`, this gives its last argument to a shell in the home directory.
-const SSH: &str =
-    "#!/bin/sh\nfor line; do :; done\ncd \"$(dirname \"$0\")/..\" && exec sh -c \"$line\"\n";
+/// Like `ssh`, this gives its last argument to a shell in the home directory. It also records it.
+const SSH: &str = r#"#!/bin/sh
+for line; do :; done
+cd "$(dirname "$0")/.." && printf '%s\n' "$line" >>bin/calls && exec sh -c "$line"
+"#;
 
 fn run(machine: &Machine, words: &[&str]) -> RunOutput {
     let path = format!("{}:{}", machine.path("bin").display(), std::env::var("PATH").unwrap());
@@ -54,6 +56,21 @@ fn protect_and_restore(machine: &Machine, url: &str) {
 #[test]
 fn ssh_stores_any_name() {
     protect_and_restore(&machine(), "ssh://user@nas:2222/~/far/away");
+}
+
+#[test]
+fn a_remote_restore_finds_the_log_files_without_trying_their_names() {
+    let (machine, url) = (machine(), "ssh://user@nas/~/far");
+    for _ in 0..2 {
+        machine.add_row("app.db");
+        run(&machine, &["protect", "--once", "app.db", url]).expect();
+    }
+    fs::remove_file(machine.path("bin/calls")).unwrap();
+    run(&machine, &["restore", "--from", url, "-o", "back.db"]).expect();
+    assert_eq!(machine.rows("back.db"), 2);
+    let calls = fs::read_to_string(machine.path("bin/calls")).unwrap();
+    let is_probe = |call: &str| call.contains("ls -ldnL") && call.contains(".log/0");
+    assert!(calls.contains("ls -lnA") && !calls.lines().any(is_probe), "{calls}");
 }
 
 #[test]

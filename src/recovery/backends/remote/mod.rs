@@ -15,8 +15,8 @@ mod rclone;
 mod ssh;
 
 use std::io::{self, BufRead as _, BufReader, Read};
-use std::sync::{LazyLock, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::{LazyLock, MutexGuard};
+use std::time::Duration;
 
 use super::backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, FileMetadata, FileVersion, ListedFile,
@@ -24,6 +24,7 @@ use super::backend::{
 };
 use super::command::{self, ExternalCommand};
 use super::facts::{TargetFact, TargetFacts};
+use super::recent_answers::RecentAnswers;
 use crate::common::fields::{ConfigError, forbid};
 use crate::common::os;
 use crate::common::util::advice::Advice;
@@ -34,10 +35,6 @@ use crate::recovery::backends::{BackendConfig, Link, VERSIONS};
 /// only for the target's own directory.
 const NO_DIRECTORY: i32 = 3;
 const NO_FILE: i32 = 4;
-
-/// For this long, the answer holds that the target's directory exists, or that it has no numbered
-/// versions. Nearly every other request would otherwise ask again.
-const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a command may make no progress. Both programs notice a dead connection earlier.
 const TIMEOUT: Duration = Duration::from_mins(10);
@@ -86,14 +83,6 @@ pub(super) struct RemoteBackend {
     purpose: BackendPurpose,
     link: Link,
     stop: Stop,
-    /// When the target's directory was last seen.
-    seen_at: Mutex<Option<Instant>>,
-    /// When it last had no versions. A backend that may store them never relies on that.
-    unversioned_at: Option<Mutex<Option<Instant>>>,
-}
-
-fn is_recent(time: &Mutex<Option<Instant>>) -> bool {
-    os::lock(time).is_some_and(|time| os::since(time) < ANSWER_AGE_MAX)
 }
 
 impl RemoteBackend {
@@ -112,16 +101,14 @@ impl RemoteBackend {
         let (subdir, name) = (sub.text("subdir")?.unwrap_or_default(), sub.required_text("name")?);
         forbid(name.contains('/'), "name must be a plain file name")?;
         sub.finish()?;
-        Ok(Self {
-            program,
-            subdir,
-            name,
-            purpose,
-            link: config.link.clone(),
-            stop: stop.clone(),
-            seen_at: Mutex::default(),
-            unversioned_at: (!config.is_append_only).then(Mutex::default),
-        })
+        if config.is_append_only {
+            os::lock(&config.link.answers).expect_versions();
+        }
+        Ok(Self { program, subdir, name, purpose, link: config.link.clone(), stop: stop.clone() })
+    }
+
+    fn answers(&self) -> MutexGuard<'_, RecentAnswers> {
+        os::lock(&self.link.answers)
     }
 
     fn path(&self, name: &str) -> String {
@@ -136,7 +123,7 @@ impl RemoteBackend {
     fn run(&self, operation: Operation<'_>, name: &str) -> Result<String, BackendError> {
         let output = io::read_to_string(self.command(operation).output(&[])?)
             .map_err(|error| self.failure(operation, name, &error))?;
-        *os::lock(&self.seen_at) = Some(os::now());
+        self.answers().record_root(true);
         Ok(output)
     }
 
@@ -171,7 +158,7 @@ impl RemoteBackend {
     }
 
     fn missing_root(&self) -> BackendError {
-        *os::lock(&self.seen_at) = None;
+        self.answers().record_root(false);
         BackendError::Temporary(format!(
             "{} does not exist: mount its disk. If the target is new, run: {}",
             self.program.url(),
@@ -205,14 +192,14 @@ impl RemoteBackend {
 
     /// Includes the temporary files.
     fn entries(&self, dir: &str) -> Result<Vec<ListedFile>, BackendError> {
-        let remembered =
-            self.unversioned_at.as_ref().filter(|_| dir == format!("{}{VERSIONS}/", self.name));
-        if remembered.is_some_and(is_recent) {
+        let path = self.path(dir);
+        if self.answers().has_no_versions(&path) {
             return Ok(Vec::new());
         }
-        let files =
-            optional(self.listing(Operation::List(&self.path(dir)), dir))?.unwrap_or_default();
-        remembered.into_iter().for_each(|time| *os::lock(time) = files.is_empty().then(os::now));
+        let files = optional(self.listing(Operation::List(&path), dir))?.unwrap_or_default();
+        if dir == format!("{}{VERSIONS}/", self.name) {
+            self.answers().record_versions(&path, files.is_empty());
+        }
         Ok(files)
     }
 }
@@ -243,7 +230,14 @@ impl StorageBackend for RemoteBackend {
     }
 
     fn check(&self) -> Result<(), BackendError> {
-        if is_recent(&self.seen_at) { Ok(()) } else { self.run(Operation::Stat(""), "").map(drop) }
+        if self.answers().has_root() {
+            return Ok(());
+        }
+        self.run(Operation::Stat(""), "").map(drop)
+    }
+
+    fn lists_at_once(&self) -> bool {
+        true
     }
 
     fn reports_versions(&self) -> bool {

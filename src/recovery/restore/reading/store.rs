@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::catalogue_file;
 use super::downloads::Downloads;
+use super::stored_files::names;
 use crate::common::encrypt::{DecryptionError, EncryptionKeys};
 use crate::common::fields::ConfigError;
 use crate::common::util::compact_bytes::CompactBytes;
@@ -239,16 +240,21 @@ impl ArchiveStore {
     }
 
     /// Reads an index, and finds the newest small log files by trying their names. This works at
-    /// every target.
+    /// every target. If one listing is cheaper, the names are looked up in that.
     pub(super) fn probed_index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
         let mut index = self.stored_index(timeline)?;
         for _ in 0..INDEX_ATTEMPTS {
             let Some(run) = index.as_mut().ok().and_then(|index| index.runs.last_mut()) else {
                 return Ok(index);
             };
+            let listing = self.storage.lists_at_once().then(|| self.storage.list(&self.path("")));
+            let listed = listing.map(names).transpose()?.flatten();
+            let has = |path: &str| {
+                listed.as_ref().map_or_else(|| self.has(path), |all| Ok(all.contains(path)))
+            };
             let mut number = run.files.end;
             while number < run.files.end.saturating_add(MISSING_MAX) {
-                if self.has(&self.path(&run.file(number)))? {
+                if has(&self.path(&run.file(number)))? {
                     run.files.end = number + 1;
                 }
                 number += 1;
