@@ -10,7 +10,7 @@
 //! | `queue` | decides which waiter gets memory next; a pure state machine |
 //! | `pool` | a share from which threads reserve memory, waiting if necessary |
 //! | `set_aside` | shrinks the pools for a backup target that is added later |
-//! | `spare` | lends memory that clients are not using to the write-back cache |
+//! | `spare` | lends memory that clients are not using to the page caches |
 //! | `job` | the account of one thread's work, which SQLite's allocator charges |
 //!
 //! Clients reserve from two pools, always in this order: the pool for request bodies and
@@ -74,7 +74,7 @@ pub(crate) fn work() -> &'static Arc<MemoryPool> {
     &WORK
 }
 
-/// The part of the budget that belongs to clients, and that the cache may borrow.
+/// The part of the budget that belongs to clients, and that the page caches may borrow.
 pub(crate) fn spare() -> &'static Arc<SpareMemory> {
     static SPARE: LazyLock<Arc<SpareMemory>> =
         LazyLock::new(|| SpareMemory::new(shares().lendable));

@@ -33,9 +33,13 @@ const CACHE_BYTES_MAX: u64 = 1024 * MIB;
 /// The part of the node's buffers that the cache always has. Pages beyond it go to a file.
 const CACHE_BYTES_IN_BUFFERS: usize = 32 << 20;
 
-/// The part of the clients' shares that the cache never borrows. It absorbs memory that no share
+/// The part of the clients' shares that the caches never borrow. It absorbs memory that no share
 /// accounts for, such as malloc's fragmentation, which is significant under the smallest budgets.
 const NEVER_LENT_BYTES: u64 = 8 * MIB;
+
+/// The most that the cache of verified pages borrows. With a share of this size it borrows nothing,
+/// because borrowed pages must be copied for each read.
+const LENT_TO_READS_BYTES_MAX: u64 = 32 * MIB;
 
 /// The stack and the buffers of a connection.
 const CONNECTION_BYTES: u64 = 28 << 10;
@@ -114,7 +118,7 @@ pub(crate) struct MemoryShares {
     pub(crate) connections: usize,
     /// The stack and the buffers of each client connection.
     pub(super) connection_bytes: u64,
-    /// The part of the shares of connections and pools that the cache may borrow if it is unused.
+    /// The part of the shares of connections and pools that the caches may borrow if it is unused.
     pub(super) lendable: u64,
     /// How many stacks of connection threads fit into the address space, including those for
     /// connections from other nodes.
@@ -240,9 +244,15 @@ impl MemoryShares {
         self.scaled(CACHE_BYTES_IN_BUFFERS) + usize::try_from(self.cache).unwrap_or(0)
     }
 
-    /// The memory for caching verified pages of the main database file.
+    /// The memory for caching verified pages of the database files.
     pub(crate) fn resident_bytes(&self) -> usize {
         usize::try_from(self.cache).unwrap_or(0)
+    }
+
+    /// How much the cache of verified pages may borrow instead. Most of the lendable memory is left
+    /// to the write-back cache, whose pages cost a write as well as a read if they do not fit.
+    pub(crate) fn lendable_to_reads(&self) -> usize {
+        usize::try_from((self.lendable / 4).min(LENT_TO_READS_BYTES_MAX)).unwrap_or(0)
     }
 
     /// How much a load reserves from the pool for requests, to use as additional work memory.

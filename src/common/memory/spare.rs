@@ -1,14 +1,14 @@
-//! Lends the memory that clients are not using to the write-back cache.
+//! Lends the memory that clients are not using to the page caches.
 //!
 //! Most of a small budget is set aside for large requests and for hundreds of connections. That
-//! memory would usually lie unused while the cache spills pages to a temporary file. The pools and
-//! the connection threads therefore report what they use as *claims*, and a single borrower may
-//! take the rest as a *loan*.
+//! memory would usually lie unused while the write-back cache spills pages to a temporary file, and
+//! while queries read the same pages again and again. The pools and the connection threads
+//! therefore report what they use as *claims*, and each cache may take some of the rest as a *loan*.
 //!
-//! A client never loses memory to the loan. If a claim does not fit, the claiming thread makes the
-//! borrower return everything before it continues.
+//! A client never loses memory to a loan. If a claim does not fit, the claiming thread makes the
+//! borrowers return everything before it continues.
 //!
-//! Malloc may keep freed memory, so the loan leaves space for the highest sum of claims since
+//! Malloc may keep freed memory, so the loans leave space for the highest sum of claims since
 //! malloc last returned memory to the system.
 
 use std::io;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use crate::common::os;
 
-/// The loan leaves this fraction of the memory unused, so that a few more clients do not end it.
+/// The loans leave this fraction of the memory unused, so that a few more clients do not end them.
 const MARGIN_DIVISOR: u64 = 8;
 
 /// The holder of a [`Loan`].
@@ -31,11 +31,11 @@ pub(crate) trait Borrower: Send + Sync {
 pub(crate) struct SpareMemory {
     size: u64,
     claimed: AtomicU64,
-    /// The highest value of `claimed` since the loan began.
+    /// The highest value of `claimed` since the last loan began.
     peak: AtomicU64,
     lent: AtomicU64,
-    /// The lock is held while the borrower returns its memory, so that other claims wait too.
-    borrower: Mutex<Option<Weak<dyn Borrower>>>,
+    /// The lock is held while the borrowers return their memory, so that other claims wait too.
+    borrowers: Mutex<Vec<Weak<dyn Borrower>>>,
 }
 
 /// Borrowed memory. Dropping it ends the loan.
@@ -49,12 +49,12 @@ pub(crate) struct Claim(&'static SpareMemory, u64);
 
 impl SpareMemory {
     pub(crate) fn new(size: u64) -> Arc<Self> {
-        let (claimed, peak, lent, borrower) = Default::default();
-        Arc::new(Self { size, claimed, peak, lent, borrower })
+        let (claimed, peak, lent, borrowers) = Default::default();
+        Arc::new(Self { size, claimed, peak, lent, borrowers })
     }
 
-    /// Records that clients use `bytes` more memory, and ends the loan if they need the lent
-    /// memory. The claim is recorded even if the borrower fails to return it.
+    /// Records that clients use `bytes` more memory, and ends the loans if they need the lent
+    /// memory. The claim is recorded even if a borrower fails to return it.
     pub(crate) fn claim(&self, bytes: u64) -> io::Result<()> {
         let claimed = self.claimed.fetch_add(bytes, SeqCst) + bytes;
         if claimed > self.peak.load(SeqCst) {
@@ -66,8 +66,11 @@ impl SpareMemory {
         if lent == 0 || claimed + lent <= self.size {
             return Ok(());
         }
-        let borrower = os::lock(&self.borrower);
-        borrower.as_ref().and_then(Weak::upgrade).map_or(Ok(()), |borrower| borrower.give_back())
+        let (borrowers, mut returned) = (os::lock(&self.borrowers), Ok(()));
+        for borrower in borrowers.iter().filter_map(Weak::upgrade) {
+            returned = returned.and(borrower.give_back());
+        }
+        returned
     }
 
     pub(crate) fn release(&self, bytes: u64) {
@@ -84,24 +87,28 @@ impl SpareMemory {
         self.lent.load(SeqCst)
     }
 
-    /// Calls `create` with an empty loan to create the borrower. Returns `None` if fewer than
-    /// `bytes_min` are spare, or if the previous borrower still exists, even if it has returned its
-    /// memory.
+    /// Whether `bytes` are neither claimed nor lent.
+    pub(crate) fn can_lend(&self, bytes: u64) -> bool {
+        self.fits(self.claimed.load(SeqCst) + self.lent.load(SeqCst) + bytes)
+    }
+
+    /// Calls `create` with an empty loan to create a borrower. Returns `None` if fewer than
+    /// `bytes_min` are spare. It never waits, so the caller may hold a lock that `give_back` needs.
     pub(crate) fn lend<B: Borrower + 'static>(
         self: &Arc<Self>,
         bytes_min: u64,
         create: impl FnOnce(Loan) -> Option<B>,
     ) -> Option<Arc<B>> {
-        let mut borrower = self.borrower.try_lock().ok()?;
-        let is_taken = borrower.as_ref().is_some_and(|last| last.strong_count() > 0);
-        if is_taken || !self.fits(self.claimed.load(SeqCst) + bytes_min) {
+        let mut borrowers = self.borrowers.try_lock().ok()?;
+        if !self.can_lend(bytes_min) {
             return None;
         }
         let created = Arc::new(create(Loan { spare: Arc::clone(self), bytes: 0 })?);
         self.peak.store(0, SeqCst);
         self.peak.fetch_max(self.claimed.load(SeqCst), SeqCst);
         os::return_memory();
-        *borrower = Some(Arc::downgrade(&created) as Weak<dyn Borrower>);
+        borrowers.retain(|borrower| borrower.strong_count() > 0);
+        borrowers.push(Arc::downgrade(&created) as Weak<dyn Borrower>);
         Some(created)
     }
 
@@ -169,9 +176,17 @@ mod tests {
         spare.claim(1).unwrap();
         assert_eq!(spare.lent_bytes(), 0);
         spare.release(301);
-        assert!(borrow(&spare).is_none(), "the last borrower still exists");
-        drop(borrower);
         assert!(grow(&borrow(&spare).unwrap(), 700));
+    }
+
+    #[test]
+    fn two_borrowers_share_the_memory_and_both_return_it() {
+        let spare = SpareMemory::new(800);
+        let [first, second] = [(); 2].map(|()| borrow(&spare).unwrap());
+        assert!(grow(&first, 400) && grow(&second, 300) && !grow(&first, 1));
+        assert!(borrow(&spare).is_none());
+        spare.claim(101).unwrap();
+        assert_eq!(spare.lent_bytes(), 0);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::common::os::fs::{File, OpenOptions};
 use crate::common::stats::{self, Stat};
 use crate::engine::files::checksum::PageId;
 use crate::engine::files::page_sums::{PageLocation, PageSums};
-use crate::engine::files::resident::PageArena;
+use crate::engine::files::resident::{PageArena, PageOrigin};
 use crate::engine::files::wal_index::{self, WalPosition};
 use crate::engine::files::{checksum, wal};
 use crate::engine::run::fault::PageCorruption;
@@ -265,27 +265,36 @@ impl StoredPages {
             into.fill(0);
             return Ok(());
         }
+        let read_cached = |origin: PageOrigin, into: &mut [u8]| {
+            !is_copy && sums.resident().read(number, into) == Some(origin)
+        };
+        let read_file = |file: &File, location, origin, id, into: &mut [u8]| -> io::Result<()> {
+            sums.read(file, location, into)?;
+            sums.check_as(location, id, into)?;
+            if matches!(purpose, ReadPurpose::Lookup) {
+                sums.resident().record_read(id, origin, into);
+            }
+            Ok(())
+        };
         if let Some(frame) = self.frame_of(number)
             && let Some(id) = sums.in_wal(self.at.salts, frame)
         {
-            sums.read(wal, PageLocation::Frame(frame), into)?;
-            match sums.check_as(PageLocation::Frame(frame), id, into) {
+            let origin = PageOrigin::Frame(self.at.salts, frame);
+            if read_cached(origin, into) {
+                return Ok(());
+            }
+            match read_file(wal, PageLocation::Frame(frame), origin, id, into) {
                 // The WAL has restarted meanwhile, so the page is now in the main file.
                 Err(_) if sums.in_wal(self.at.salts, frame).is_none() => {}
                 checked => return checked,
             }
         }
-        if !is_copy && sums.resident().read(number, into) {
+        if read_cached(PageOrigin::Main, into) {
             return Ok(());
         }
         let location = PageLocation::Main(number);
         let id = sums.at(location)?.expect("each page of the main file has a checksum");
-        sums.read(main, location, into)?;
-        sums.check_as(location, id, into)?;
-        if matches!(purpose, ReadPurpose::Lookup) {
-            sums.resident().record_read(id, into);
-        }
-        Ok(())
+        read_file(main, location, PageOrigin::Main, id, into)
     }
 
     /// Pins a page in `arena` (the shared read cache) and returns its address, if it is there.

@@ -172,7 +172,7 @@ impl PageSums {
             }
         }
         let mut local = vec![0; self.page_bytes() as usize];
-        if self.resident().read(id.page, &mut local) && is_match(&local) {
+        if self.resident().read(id.page, &mut local).is_some() && is_match(&local) {
             return Some((local, "its copy in memory".to_owned()));
         }
         let source = os::lock(&self.healer().0.source).clone()?;

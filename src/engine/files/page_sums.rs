@@ -16,7 +16,6 @@ use super::resident::ResidentPages;
 use super::sums_table::{self, SumsTable};
 use super::wal::{self, FrameSummary};
 use crate::common::disk::durable;
-use crate::common::memory;
 use crate::common::os::fs::File;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 
@@ -41,7 +40,7 @@ pub(super) struct SharedSums {
     /// so, the file is damaged in an unknown page.
     is_unverified: bool,
     known: RwLock<ExpectedSums>,
-    /// The in-memory cache of verified pages of the main file.
+    /// The in-memory cache of verified pages.
     resident: ResidentPages,
     pub(super) corrupt_pages: Mutex<CorruptPages>,
     pub(super) healer: Healer,
@@ -74,7 +73,7 @@ impl PageSums {
         Self(Arc::new(SharedSums {
             database: database.to_owned(),
             page_bytes,
-            resident: ResidentPages::new(memory::shares().resident_bytes(), page_bytes as usize),
+            resident: ResidentPages::within_budget(page_bytes as usize),
             is_unverified,
             known: RwLock::new(known),
             corrupt_pages: Mutex::default(),
