@@ -252,7 +252,7 @@ impl MemoryShares {
     /// How much the cache of verified pages may borrow instead. Most of the lendable memory is left
     /// to the write-back cache, whose pages cost a write as well as a read if they do not fit.
     pub(crate) fn lendable_to_reads(&self) -> usize {
-        usize::try_from((self.lendable / 4).min(LENT_TO_READS_BYTES_MAX)).unwrap_or(0)
+        usize::try_from((self.lendable / 8).min(LENT_TO_READS_BYTES_MAX)).unwrap_or(0)
     }
 
     /// How much a load reserves from the pool for requests, to use as additional work memory.
