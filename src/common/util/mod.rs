@@ -13,6 +13,7 @@ pub(crate) mod injected_bug;
 pub(crate) mod interner;
 pub(crate) mod packed;
 pub(crate) mod separated;
+pub(crate) mod short_search;
 pub(crate) mod sql_cause;
 pub(crate) mod stop;
 pub(crate) mod streams;

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 use super::class::StatementClass;
 use super::lexer::{self, Kind, Tokens};
-use crate::common::util::hex;
+use crate::common::util::{hex, short_search};
 use crate::replication::command::{Parameters, Statement, Value};
 
 /// The maximum number of values that are parsed ahead of execution. They need 256 KiB in addition
@@ -20,8 +20,8 @@ const READ_VALUES_MAX: usize = 8192;
 /// A dump nests one `replace()` for line feeds and one for carriage returns.
 const REPLACEMENTS_MAX: usize = 2;
 
-/// A shorter text is searched for its end byte by byte, which is faster than a call of `memchr`.
-const SHORT_TEXT_BYTES: usize = 8;
+/// The end of a shorter text is found faster without a call of `memchr`.
+const SHORT_TEXT_BYTES: usize = 24;
 
 /// The value of a literal. A text without escapes borrows from the SQL, because allocating each one
 /// would take longer than inserting it.
@@ -119,8 +119,9 @@ impl<'s> InsertTemplate<'s> {
     }
 }
 
+/// Unlike the standard library, `encoding_rs` uses vector instructions beyond ASCII.
 fn is_utf8(text: &[u8]) -> bool {
-    text.is_ascii() || str::from_utf8(text).is_ok()
+    text.is_ascii() || encoding_rs::Encoding::utf8_valid_up_to(text) == text.len()
 }
 
 /// Reads literals in parentheses, and returns the text after them.
@@ -235,9 +236,9 @@ fn skip_digits(mut text: &[u8]) -> &[u8] {
 #[inline]
 fn quoted(sql: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = sql.strip_prefix(b"'")?;
-    let mut start = rest.iter().take(SHORT_TEXT_BYTES);
-    let length = start
-        .position(|byte| matches!(byte, b'\'' | 0 | b'\r'))
+    let length = rest
+        .first_chunk::<SHORT_TEXT_BYTES>()
+        .and_then(|start| short_search::find_any([b'\'', 0, b'\r'], start))
         .or_else(|| memchr::memchr3(b'\'', 0, b'\r', rest))?;
     let (inside, rest) = rest.split_at(length);
     Some((inside, rest.strip_prefix(b"'")?))

@@ -9,6 +9,8 @@ use std::ops::Range;
 use super::options::ImportCommand;
 use super::text::{Flow, Line, Lines, MALFORMED};
 use crate::client::sql::csv_fields::FieldReader;
+use crate::common::util::short_search;
+use crate::engine::export::dump::literal;
 
 /// With `--follow`, a longer line or record is skipped, so that noise does not end the import.
 pub(super) const FOLLOWED_BYTES_MAX: usize = 1 << 20;
@@ -111,7 +113,7 @@ impl CsvSplitter {
                     (start + 1..start + 1 + memchr::memchr(b'"', rest)?, true)
                 }
                 rest => {
-                    let end = rest.iter().position(|byte| *byte == self.separator || *byte == stop);
+                    let end = short_search::find_any([self.separator, stop], rest);
                     (start..start + end.unwrap_or(rest.len()), false)
                 }
             };
@@ -216,6 +218,11 @@ impl CsvRecord {
 
     pub(super) fn has_nul(&self) -> bool {
         memchr::memchr(0, self.text.as_bytes()).is_some()
+    }
+
+    /// Whether a field may need escapes in SQL. One search is faster than one for each field.
+    pub(super) fn needs_escapes(&self) -> bool {
+        literal::needs_escapes(&self.text)
     }
 
     /// Yields each field and whether it was quoted.

@@ -12,7 +12,7 @@ use super::header;
 use super::layout::{self, ColumnSums};
 use super::options::RowPolicy;
 use super::text::{self, Flow, Line, Lines, TextReader};
-use super::values::{Converter, Dialect, Misfit};
+use super::values::{Converter, Dialect, Misfit, Value};
 use super::wire::Rows;
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal;
@@ -408,8 +408,10 @@ impl CsvRows {
             self.converter.see_carriage_return();
         }
         rows.begin(&self.form);
+        let is_verbatim = !self.record.needs_escapes();
         for (index, field, is_quoted) in values(context, &self.record, self.named) {
             match self.converter.ordinary(index, field, is_quoted) {
+                Some(Value::Text(_)) if is_verbatim => rows.push_verbatim(field),
                 Some(value) => rows.push(&value),
                 None => {
                     rows.push(&self.converter.convert(

@@ -134,7 +134,9 @@ pub(super) fn is_total_label(field: &str) -> bool {
     let words = field.as_bytes().split(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric());
     let is_total =
         |word: &[u8]| TOTAL_WORDS.iter().any(|label| label.as_bytes().eq_ignore_ascii_case(word));
-    words.filter(|word| !word.is_empty()).take(2).any(is_total)
+    // This runs for each row, whose first field is usually a number or a date.
+    field.bytes().any(|byte| byte.is_ascii_alphabetic())
+        && words.filter(|word| !word.is_empty()).take(2).any(is_total)
 }
 
 /// Running sums of the columns, against which a suspected total is compared.
@@ -200,10 +202,21 @@ fn begins_empty(record: &CsvRecord) -> bool {
 
 /// Parses a number leniently, ignoring currency signs and thousands separators. Returns its value
 /// with a decimal point and with a decimal comma, because a file may not reveal which it uses.
+#[inline]
 fn numbers(field: &str) -> Option<[f64; 2]> {
     const SCALES: [f64; 10] = [1.0, 1e-1, 1e-2, 1e-3, 1e-4, 1e-5, 1e-6, 1e-7, 1e-8, 1e-9];
     let (mut digits, mut count, mut sign, mut signs) = (0_i64, 0, 1.0, [None; 2]);
-    for byte in field.bytes() {
+    // This runs for each field, and most numbers consist only of digits.
+    let mut rest = field.as_bytes();
+    while let [digit @ b'0'..=b'9', tail @ ..] = rest
+        && count < 18
+    {
+        (digits, count, rest) = (digits * 10 + i64::from(digit - b'0'), count + 1, tail);
+    }
+    if rest.is_empty() {
+        return (count > 0).then_some([digits as f64; 2]);
+    }
+    for &byte in rest {
         match byte {
             // Further digits would overflow, and are not significant.
             b'0'..=b'9' if count == 18 => {}

@@ -56,10 +56,23 @@ impl Rows {
             Value::Integer(number) => literal::push_integer(out, *number),
             Value::Number(digits) => out.extend_from_slice(digits.as_bytes()),
             Value::Real(number) => literal::push_real(out, *number),
-            Value::Text(text) => literal::push_text(out, text.as_bytes()),
+            Value::Text(text) if literal::needs_escapes(text) => {
+                literal::push_text(out, text.as_bytes());
+            }
+            Value::Text(text) => literal::push_verbatim(out, text.as_bytes()),
             Value::Bytes(text) => literal::push_text(out, text),
             Value::Blob(bytes) => literal::push_blob(out, bytes),
         }
+        self.values += 1;
+    }
+
+    /// Like `push`, for a text that is known to need no escapes.
+    #[inline]
+    pub(super) fn push_verbatim(&mut self, text: &str) {
+        if self.values > 0 {
+            self.text.push(b',');
+        }
+        literal::push_verbatim(&mut self.text, text.as_bytes());
         self.values += 1;
     }
 

@@ -152,10 +152,7 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
     if text.len() < SHORT_TEXT_BYTES
         && text.iter().all(|byte| matches!(byte, b' '..=b'&' | b'('..=b'~'))
     {
-        out.reserve(text.len() + 2);
-        out.push(b'\'');
-        out.extend_from_slice(text);
-        return out.push(b'\'');
+        return push_verbatim(out, text);
     } else if is_plain(text) {
         return push_quoted(out, text, b'\'');
     }
@@ -177,6 +174,20 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
     }
     push_quoted(out, text.as_bytes(), b'\'');
     out.extend_from_slice(endings.as_bytes());
+}
+
+/// Whether the literal of `text` is more than the text between quotes.
+pub(crate) fn needs_escapes(text: &str) -> bool {
+    memchr::memchr3(b'\'', 0, b'\r', text.as_bytes()).is_some()
+}
+
+/// Appends the literal of a text for which [`needs_escapes`] is false.
+#[inline]
+pub(crate) fn push_verbatim(out: &mut Vec<u8>, text: &[u8]) {
+    out.reserve(text.len() + 2);
+    out.push(b'\'');
+    out.extend_from_slice(text);
+    out.push(b'\'');
 }
 
 /// Returns a placeholder that does not occur in `text`.
