@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::support::client::Client;
 use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server, run};
+use crate::support::writes::bytes_written;
 use crate::support::{Random, database, eventually};
 
 /// Starts a server under a limit on its address space.
@@ -28,6 +29,24 @@ fn budgeted(mib: u64) -> Server {
 
 fn memory_status(server: &Server, key: &str) -> usize {
     server.get(&format!("/status?key=memory.{key}")).text().parse().expect("it is a number")
+}
+
+#[test]
+fn a_script_keeps_the_pages_of_scattered_rows_in_memory() {
+    let server = budgeted(2048);
+    // Each row fills a page, so the table is three times the size of the usual cache.
+    let mut script =
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, n, a DEFAULT (zeroblob(3000)));".to_owned();
+    script.extend(
+        (0..100_000).map(|n| {
+            format!("INSERT OR REPLACE INTO t(id, n) VALUES({}, {n});\n", n * 1237 % 3000)
+        }),
+    );
+    assert_eq!(server.post_bytes("/db/load", script.as_bytes()).status(), 200);
+    assert_eq!(server.value("SELECT count(*) || ' ' || min(n) FROM t"), json!("3000 97000"));
+    let written = bytes_written(server.pid());
+    // A page for each statement would be 400 MB.
+    assert!(written < 200 << 20, "{written} bytes were written");
 }
 
 #[test]

@@ -260,6 +260,12 @@ impl MemoryShares {
         if self.is_small() { remainder(self.requests).largest } else { 0 }
     }
 
+    /// How much of the work pool a script may use as a page cache. A program without a budget gets
+    /// nothing, because it does not know how much memory it has.
+    pub(crate) fn script_cache_bytes(&self) -> u64 {
+        if self.bytes == Self::UNLIMITED.bytes { 0 } else { remainder(self.work).common / 4 }
+    }
+
     /// The size limit for the schema. Every read holds the schema in addition to its values, and
     /// malloc's overhead adds half as much again.
     pub(crate) fn schema_bytes_max(&self) -> u64 {

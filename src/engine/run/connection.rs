@@ -74,6 +74,14 @@ pub(in crate::engine) const WRITER_CACHE_KIB: u32 = 4_096;
 /// A miss only copies a page from memory.
 const GROUP_CACHE_KIB: u16 = 1_000;
 
+/// The most page cache in KiB for a script whose rows go to scattered pages, as those of an index
+/// do. In the usual cache, each such row would write one page to the draft and read another.
+const SCATTERED_CACHE_KIB: u16 = 64_000;
+
+/// Rows count as scattered if one run of INSERTs misses more pages than this. Appending to a table
+/// misses only one path through its b-tree.
+const SCATTERED_MISSES: u32 = 32;
+
 /// Page cache of a read connection in KiB. There may be hundreds; the system caches the file too.
 const READER_CACHE_KIB: u32 = 512;
 
@@ -160,6 +168,20 @@ impl WriteConnection {
     pub(in crate::engine) fn size_cache(&self, is_for_group: bool) {
         let shrinks = is_for_group && u32::from(GROUP_CACHE_KIB) < cache_kib(WRITER_CACHE_KIB);
         raw::limit_cache(&self.connection, shrinks.then_some(GROUP_CACHE_KIB));
+    }
+
+    /// Runs `insert`, and then enlarges the page cache if its rows were scattered and the memory
+    /// budget allows it. `size_cache` undoes that. The cache is not large from the start, because
+    /// rows that are appended are faster in memory that is reused.
+    pub(in crate::engine) fn with_growing_cache<T>(&self, insert: impl FnOnce() -> T) -> T {
+        raw::take_cache_misses(&self.connection);
+        let result = insert();
+        if raw::take_cache_misses(&self.connection) > SCATTERED_MISSES {
+            let allowed = u16::try_from(memory::shares().script_cache_bytes() >> 10);
+            let kib = allowed.unwrap_or(u16::MAX).min(SCATTERED_CACHE_KIB);
+            raw::limit_cache(&self.connection, (u32::from(kib) > WRITER_CACHE_KIB).then_some(kib));
+        }
+        result
     }
 
     /// Runs `work` with a small cache. SQLite sorts in runs the size of its cache, and builds an

@@ -38,7 +38,15 @@ pub(in crate::engine) fn set_changes(connection: &Connection, count: u64) {
     unsafe { quorlite_set_changes(connection.handle(), count) }
 }
 
-/// Lowers the limit of the page cache, or with `None` restores the limit of `PRAGMA cache_size`.
+/// Returns how many pages were missing from the page cache since the last call.
+pub(super) fn take_cache_misses(connection: &Connection) -> u32 {
+    let (what, mut count, mut peak) = (ffi::SQLITE_DBSTATUS_CACHE_MISS, 0, 0);
+    // SAFETY: the connection is borrowed, and the call only writes the two numbers.
+    unsafe { ffi::sqlite3_db_status(connection.handle(), what, &raw mut count, &raw mut peak, 1) };
+    count.unsigned_abs()
+}
+
+/// Changes the limit of the page cache, or with `None` restores the limit of `PRAGMA cache_size`.
 pub(super) fn limit_cache(connection: &Connection, kib: Option<u16>) {
     unsafe extern "C" {
         /// Defined in `scripts/sqlite.c`.

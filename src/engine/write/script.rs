@@ -204,6 +204,7 @@ impl<'r> ScriptRun<'r> {
             StatementClass::Insert => {}
             _ => return run(statements),
         }
+        let run = |rest: &mut Statements<'_>| writer.with_growing_cache(|| run(rest));
         if !self.checks_keys {
             let is_missing_parent = |message: &str| {
                 let cause = writer.authorizer.cause(message);
@@ -298,6 +299,7 @@ pub(in crate::engine) fn outcome(
     // Drop the compiled statements, because the authorizer would refuse some of them in a request.
     runner.writer().connection.forget_compiled();
     runner.rollback()?;
+    runner.writer().size_cache(false);
     runner.enforce_foreign_keys(foreign_keys)?;
     let result = match result {
         Ok(result) => result,
