@@ -78,7 +78,7 @@ impl StagedBody {
         changes: &mut dyn Read,
     ) -> io::Result<Self> {
         let mut staging = body_refs.stage()?;
-        copy(changes, &mut staging, identity, identity)?;
+        copy(changes, &mut staging, &mut |_| (), identity, identity)?;
         let body = body_refs.finish(staging)?;
         Ok(Self { body_refs: Arc::clone(body_refs), body, kind: Kind::Script, follows: None })
     }
@@ -122,7 +122,18 @@ impl UploadStore {
         accept: Accept,
         undo_use: UndoTrimming,
     ) -> Result<Option<StagedBody>, LoadError> {
-        self.store(&mut running::receiving(upload), accept, undo_use).map_err(|error| {
+        self.stage_watched(upload, accept, undo_use, &mut |_| ())
+    }
+
+    /// Like `stage`, but calls `on_text` whenever more SQL text has been written to the file.
+    pub(super) fn stage_watched(
+        &self,
+        upload: &mut dyn Read,
+        accept: Accept,
+        undo_use: UndoTrimming,
+        on_text: &mut dyn FnMut(&Staging),
+    ) -> Result<Option<StagedBody>, LoadError> {
+        self.store(&mut running::receiving(upload), accept, undo_use, on_text).map_err(|error| {
             let LoadError::NoSpace(reason) = error else { return error };
             LoadError::NoSpace(format!("{reason}. {}", self.space.advice(&self.dir, os::MOVE_DATA)))
         })
@@ -133,6 +144,7 @@ impl UploadStore {
         upload: &mut dyn Read,
         accept: Accept,
         undo_use: UndoTrimming,
+        on_text: &mut dyn FnMut(&Staging),
     ) -> Result<Option<StagedBody>, LoadError> {
         let margin = os::margin(&self.dir, FREE_BYTES_MIN);
         // The log can obtain most of that margin by trimming the undo log. A revert, which must not
@@ -153,7 +165,18 @@ impl UploadStore {
             (Kind::Database | Kind::Script, Accept::FileOrText | Accept::File) => {}
         }
         let mut staging = self.body_refs.stage().map_err(disk_error)?;
-        copy(&mut upload, &mut staging, |error| upload_error(error.into()), disk_error)?;
+        let mut on_write = |staging: &Staging| {
+            if kind == Kind::Script {
+                on_text(staging);
+            }
+        };
+        copy(
+            &mut upload,
+            &mut staging,
+            &mut on_write,
+            |error| upload_error(error.into()),
+            disk_error,
+        )?;
         let body = match kind {
             Kind::Database => self
                 .body_refs
@@ -198,18 +221,23 @@ fn has_statement(path: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Copies `source` into a staged body. `read_error` and `write_error` convert the errors of each
-/// side.
+/// Copies `source` into a staged body, and calls `on_write` after each piece. `read_error` and
+/// `write_error` convert the errors of each side.
 fn copy<E>(
     source: &mut dyn Read,
     staging: &mut Staging,
+    on_write: &mut dyn FnMut(&Staging),
     read_error: fn(io::Error) -> E,
     write_error: fn(io::Error) -> E,
 ) -> Result<(), E> {
     let mut buffer = vec![0; COPY_BYTES];
     let mut synced = 0;
-    while let count @ 1.. = streams::read(source, &mut buffer).map_err(read_error)? {
+    let mut count = COPY_BYTES;
+    while count == COPY_BYTES {
+        // A chunked upload arrives in pieces of a few kilobytes, and small writes are expensive.
+        count = streams::fill(source, &mut buffer).map_err(read_error)?;
         staging.write_all(&buffer[..count]).map_err(write_error)?;
+        on_write(staging);
         if staging.bytes() - synced >= SYNC_BYTES {
             synced = staging.bytes();
             staging.sync_behind().map_err(write_error)?;
@@ -239,7 +267,7 @@ fn upload_error(error: FileError) -> LoadError {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn disk_error(error: io::Error) -> LoadError {
+pub(super) fn disk_error(error: io::Error) -> LoadError {
     let text = format!("the upload cannot be stored: {error}");
     if os::is_no_room(&error) { LoadError::NoSpace(text) } else { LoadError::Failed(text) }
 }

@@ -64,6 +64,7 @@
 //! | `page_source` | fetching an intact copy of a damaged page from the peers |
 //! | `peer_requests` | turning peers' requests into events |
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
+//! | `uploaded_script` | SQL text that runs while it is still being uploaded |
 //! | `snapshot_transfers` | database transfers and the log entries they need |
 //! | `clocks`, `maintenance` | detecting clock skew; scheduled VACUUM and PRAGMA optimize |
 //!
@@ -111,6 +112,7 @@ mod start;
 mod status;
 mod unarchived;
 mod undo_trimming;
+mod uploaded_script;
 mod write_request;
 mod writer;
 

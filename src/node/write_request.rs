@@ -9,11 +9,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::loads::StagedBody;
 use super::requests::{Allowance, Answer, AnswerReceiver, AnswerSender, ProposeError};
 use super::sessions::request::SessionRequest;
 use super::shared::SharedState;
 use super::undo_trimming::UndoTrimming;
+use super::uploaded_script::UploadedScript;
 use crate::common::os;
 use crate::common::settings::StateChange;
 use crate::engine::query::readers::Gone;
@@ -38,7 +38,7 @@ pub(crate) enum WriteKind {
     /// Statements of a session, whose transaction can span requests.
     Call(Arc<SessionRequest>),
     /// An uploaded SQL script of any size, with its sender.
-    Script(Arc<StagedBody>, ScriptOptions, Option<WriteSender>),
+    Script(Arc<UploadedScript>, ScriptOptions, Option<WriteSender>),
     /// A change of the cluster state: users, backup targets or settings.
     State(StateChange),
     /// Statements that write only locks, and so change the cluster state instead of the database.
@@ -222,6 +222,12 @@ impl WriteRequest {
             result.done.extend(next.done);
             (result.context, result.results) = (next.context, next.results);
         }
+    }
+
+    /// Returns the request's script, if its upload is not complete.
+    pub(super) fn incomplete_script(&self) -> Option<&UploadedScript> {
+        let WriteKind::Script(script, ..) = &self.kind else { return None };
+        (!script.is_complete()).then_some(&**script)
     }
 
     /// Returns the only term in which the request may commit, if it has a ticket (with which a

@@ -37,7 +37,7 @@ pub(in crate::engine) fn with_pauses<T>(pause: &mut dyn FnMut(), work: impl FnOn
 }
 
 /// Calls the callback of the enclosing `with_pauses`, if any.
-pub(super) fn pause() {
+pub(crate) fn pause() {
     if PAUSE.is_set() {
         PAUSE.with(|pause| pause());
     }

@@ -10,7 +10,7 @@
 //! `Drafted::applied`, and the entry holds whatever the request has kept. A `Fault` is a failure of
 //! this node, such as a full disk. It discards the draft, and no entry is made.
 
-use std::io::BufRead;
+use std::io::{BufRead, Read};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -270,18 +270,18 @@ impl Drafter {
         stamp: Stamp,
         path: &Path,
     ) -> Result<Drafted, Fault> {
-        self.draft_script_with(base, stamp, path, ExistingTables::Keep, &mut || ())
+        let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
+        self.draft_script_with(base, stamp, &mut file, ExistingTables::Keep, &mut || ())
     }
 
     pub(crate) fn draft_script_with(
         &mut self,
         base: DraftBase<'_>,
         stamp: Stamp,
-        path: &Path,
+        script: &mut dyn Read,
         existing: ExistingTables,
         pause: PauseHook<'_>,
     ) -> Result<Drafted, Fault> {
-        let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
         let job = MemoryJob::for_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
         self.draft_alone(base, job, pause, |applier, _| {
             let is_refused = existing == ExistingTables::Refuse
@@ -291,7 +291,7 @@ impl Drafter {
             let outcome = if is_refused {
                 Outcome::new(StatementResult::Failed(HAS_TABLES.to_owned()), None)
             } else {
-                applier.apply_script(stamp, &mut file)?
+                applier.apply_script(stamp, script)?
             };
             Ok(applier.committed_script(outcome))
         })

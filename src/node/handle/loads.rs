@@ -22,18 +22,24 @@ use crate::common::os;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::Restores;
 use crate::engine::run::outcome::StatementResult;
-use crate::engine::running;
-use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, UploadStore, stalled};
+use crate::engine::running::{self, WorkPhase};
+use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, UploadStore, disk_error, stalled};
 use crate::node::messages::{ConsensusEvent, NodeChannels};
 use crate::node::proposals::Proposal;
 use crate::node::request_context::RequestContext;
-use crate::node::requests::{Accept, Allowance, Answer, LoadError, ProposeError};
+use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
 use crate::node::shared::SharedState;
 use crate::node::undo_trimming::UndoTrimming;
-use crate::node::write_request::{Patience, ScriptOptions, WriteKind};
+use crate::node::uploaded_script::{ScriptFeed, UploadedScript};
+use crate::node::write_request::{ScriptOptions, WriteKind};
 use crate::replication::command::sender::WriteSender;
 use crate::replication::command::{Command, Work};
 use crate::replication::raft::{EntryId, Index};
+use crate::replication::storage::bodies::Staging;
+
+/// How much of a script must have arrived before it may start to run. A shorter one gains too
+/// little to risk running it twice.
+const EARLY_START_BYTES: u64 = 1 << 20;
 
 /// How long an undo waits for the entries at the end of the log to be applied, before it looks
 /// again.
@@ -186,20 +192,52 @@ impl Loads {
         if replaces == Replaces::Anything {
             self.health.check_initialised().map_err(LoadError::Propose)?;
         }
-        let Some(staged) = self.uploads.stage(upload, accept, request.undo_use())? else {
+        let as_write = |script: Arc<UploadedScript>| {
+            WriteKind::Script(script, options.script, options.sender.clone())
+        };
+        let mut early: Option<(ScriptFeed, Option<AnswerReceiver>)> = None;
+        let mut on_text = |staging: &Staging| {
+            if let Some((feed, _)) = &early {
+                feed.note_growth();
+            } else if staging.bytes() >= EARLY_START_BYTES
+                && let Ok(feed) = ScriptFeed::open(staging.path())
+            {
+                let begun = self.writes.begin_script(request, as_write(Arc::clone(&feed.script)));
+                early = Some((feed, begun));
+            }
+        };
+        let staged =
+            self.uploads.stage_watched(upload, accept, request.undo_use(), &mut on_text)?;
+        let Some(staged) = staged else {
             return Ok(Answer { index: 0, outcomes: Vec::new() });
         };
         let work = staged.work(replaces);
         if !matches!(work, Work::Load { .. }) {
             // SQL text runs only on the leader, so the other nodes do not need its file.
             self.health.check_not_rolled_back().map_err(LoadError::Propose)?;
+            self.health.check_fault(false).map_err(LoadError::Propose)?;
+            let (feed, begun) = match early {
+                Some(early) => early,
+                None => (ScriptFeed::open(staged.path()).map_err(disk_error)?, None),
+            };
             let _under_way = Arc::clone(&self.shared.writes);
-            let script =
-                WriteKind::Script(Arc::new(staged), options.script, options.sender.clone());
-            let answer =
-                self.writes.run(request, &script, wait_max, Allowance::Usual, &Patience::default());
+            running::with_current(|work| work.facts().phase = WorkPhase::Waiting);
+            let script = as_write(feed.complete(staged));
+            let answer = self.writes.finish_script(request, &script, begun, wait_max);
             return answer.map_err(LoadError::Propose);
         }
+        self.load_file(request, (staged, &work), origin, wait_max, options)
+    }
+
+    /// Replicates a staged database file, and proposes the entry with its `work`.
+    fn load_file(
+        &self,
+        request: &RequestContext,
+        (staged, work): (StagedBody, &Work),
+        origin: Option<&Lineage>,
+        wait_max: Duration,
+        options: &UploadOptions,
+    ) -> Result<Answer, LoadError> {
         self.replicate_body(&staged).map_err(LoadError::Propose)?;
         let mut origin = origin.cloned();
         if let Some(unknown) = origin.as_mut().filter(|lineage| lineage.is_empty()) {
@@ -208,7 +246,7 @@ impl Loads {
         let origin = origin.unwrap_or_default().to_string();
         let _under_way = Arc::clone(&self.shared.writes);
         let propose = |staged: &Arc<StagedBody>| {
-            self.writes.propose(request, &work, wait_max, &|work, reply| {
+            self.writes.propose(request, work, wait_max, &|work, reply| {
                 let mut proposal = Proposal::new(work, origin.as_bytes(), reply, Allowance::Usual);
                 if let Some(sender) = &options.sender {
                     Command::set_load_sender(&mut proposal.body, sender);

@@ -21,6 +21,7 @@ use super::killing;
 use super::locks::Locks;
 use crate::common::memory;
 use crate::common::util::error_code::ErrorCode;
+use crate::engine::running;
 use crate::node::messages::{ConsensusEvent, NodeChannels, WriterMessage};
 use crate::node::proposals::Proposal;
 use crate::node::request_context::RequestContext;
@@ -127,6 +128,38 @@ impl Writes {
             }
             let limits = (allowance, request.undo_use(), patience.clone());
             send_to_writer(&self.writer, &self.shared, kind.clone(), limits)
+        })
+    }
+
+    /// Queues a script whose upload is not complete, without waiting for it. Returns `None` if it
+    /// cannot run now, or if the writer could not interrupt it.
+    pub(super) fn begin_script(
+        &self,
+        request: &RequestContext,
+        script: WriteKind,
+    ) -> Option<AnswerReceiver> {
+        running::current()?;
+        self.health.check_fault(false).and(self.health.check_not_rolled_back()).ok()?;
+        let limits = (Allowance::Usual, request.undo_use(), Patience::default());
+        send_to_writer(&self.writer, &self.shared, script, limits).ok()
+    }
+
+    /// Waits for the outcome of a script that is now complete. `begun` is the result of
+    /// `begin_script`. If the writer has abandoned that run, the script runs from its start.
+    pub(super) fn finish_script(
+        &self,
+        request: &RequestContext,
+        script: &WriteKind,
+        begun: Option<AnswerReceiver>,
+        wait_max: Duration,
+    ) -> Result<Answer, ProposeError> {
+        let outcome = |begun| killing::record_answer(wait(&self.shared, request, &begun, wait_max));
+        let is_final = |answer: &Result<Answer, ProposeError>| {
+            !matches!(answer, Err(ProposeError::NotLeader | ProposeError::Transferring))
+                && !is_memory_busy(answer)
+        };
+        begun.map(outcome).filter(is_final).unwrap_or_else(|| {
+            self.run(request, script, wait_max, Allowance::Usual, &Patience::default())
         })
     }
 

@@ -7,9 +7,13 @@
 //! A cancelled request has written nothing, so it fails with `NotLeader` and is forwarded to the
 //! next leader. The exception is a statement that has blocked the writer throughout an operator's
 //! `stepdown`. Such a statement is killed, because it would block the next leader too.
+//!
+//! A script whose upload is not complete is cancelled in the same way whenever the writer is needed
+//! for something else. Its uploader then submits it again (see `uploaded_script`).
 
 use std::time::Duration;
 
+use super::inbox::Inbox;
 use super::store::Store;
 use crate::common::settings::overrides_foreign_keys;
 use crate::common::{memory, os};
@@ -36,8 +40,8 @@ const SUCCESSOR_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The reason why running requests produced no entries.
 pub(super) enum DraftError {
-    /// The leadership ended while the requests ran.
-    Deposed,
+    /// The leadership ended while the requests ran, or an incomplete script had to stop.
+    Cancelled,
     Fault(Fault),
 }
 
@@ -71,10 +75,12 @@ pub(super) fn run(
     shared: &SharedState,
     requests: &[WriteRequest],
 ) -> Result<Draft, DraftError> {
-    let drafted = store.run_sql(watch_leadership(shared), |drafter, base, pause| {
+    let watch = watch_upload(requests, store.inbox().received());
+    let drafted = store.run_sql(watch, watch_leadership(shared), |drafter, base, pause| {
         run_in(drafter, base, pause, shared, requests)
     });
-    let mut was_interrupted = false;
+    // A script can fail before its upload does, and an upload that fails must leave no entry.
+    let mut was_interrupted = requests.iter().any(|request| request.incomplete_script().is_some());
     for work in requests.iter().filter_map(|request| request.work.as_ref()) {
         was_interrupted |= work.take_interruption();
     }
@@ -82,7 +88,7 @@ pub(super) fn run(
     // interruption.
     if was_interrupted {
         store.discard_draft();
-        return Err(DraftError::Deposed);
+        return Err(DraftError::Cancelled);
     }
     drafted.map_err(DraftError::Fault)
 }
@@ -121,10 +127,11 @@ fn run_in(
                 let label = DraftRequest::Batch(task(&statements.batch), None, work);
                 return draft_wipe(drafter, base, label, &|| request.is_killed(), pause).map(alone);
             }
-            WriteKind::Script(staged, options, _) => {
+            WriteKind::Script(script, options, _) => {
                 running::write_for(work.clone());
-                let (path, existing) = (staged.path(), options.existing_tables);
-                return drafter.draft_script_with(base, stamp, path, existing, pause).map(alone);
+                let (mut text, existing) = (script.reader(), options.existing_tables);
+                let drafted = drafter.draft_script_with(base, stamp, &mut text, existing, pause);
+                return drafted.map(alone);
             }
             WriteKind::State(_) => unreachable!("it needs no draft"),
         });
@@ -141,6 +148,22 @@ fn run_in(
         *os::lock(&session_request.result) = Some(result);
     }
     Ok(draft)
+}
+
+/// Returns a closure to call in each pause. Until the upload of a script is complete, it cancels
+/// that script if the upload fails or the writer is needed. The inbox has `received` messages now.
+fn watch_upload(requests: &[WriteRequest], received: u64) -> impl FnMut(&Inbox) {
+    let mut incomplete = requests.first().and_then(WriteRequest::incomplete_script);
+    move |inbox: &Inbox| {
+        if incomplete.take_if(|script| script.is_complete()).is_some() {
+            // The work was shown as receiving, and blocks other writes from now on.
+            running::write_for(running::current());
+        } else if incomplete
+            .is_some_and(|script| script.has_failed() || !inbox.is_idle_since(received))
+        {
+            running::with_current(RunningWork::interrupt);
+        }
+    }
 }
 
 /// Returns a closure to call periodically during a statement. It cancels the statement once the

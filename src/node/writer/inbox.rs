@@ -25,6 +25,8 @@ pub(super) struct Inbox {
     has_new_requests: bool,
     /// No more messages will arrive.
     is_closed: bool,
+    /// The number of messages that were ever received.
+    received: u64,
 }
 
 impl Inbox {
@@ -37,6 +39,7 @@ impl Inbox {
             others: VecDeque::new(),
             has_new_requests: false,
             is_closed: false,
+            received: 0,
         }
     }
 
@@ -66,6 +69,7 @@ impl Inbox {
     }
 
     fn sort(&mut self, message: WriterMessage) {
+        self.received += 1;
         match message {
             WriterMessage::AppendBatch(append) => self.appends.push_back(append),
             WriterMessage::Run(request) => {
@@ -119,6 +123,16 @@ impl Inbox {
 
     pub(super) fn has_work(&self) -> bool {
         self.has_received_work() || self.has_unreceived()
+    }
+
+    pub(super) fn received(&self) -> u64 {
+        self.received
+    }
+
+    /// Whether nothing waits for the writer, and no message has arrived since `received` returned
+    /// this count. An append counts even if it is saved, because its entries are not applied yet.
+    pub(super) fn is_idle_since(&self, received: u64) -> bool {
+        self.received == received && !self.has_work() && self.requests.waiting().is_empty()
     }
 
     pub(super) fn is_closed(&self) -> bool {

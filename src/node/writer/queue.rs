@@ -116,6 +116,18 @@ impl RequestQueue {
         }
     }
 
+    /// Sends the scripts that are still being uploaded back to their callers, as if they had been
+    /// cancelled. Such a script must not count as waiting, which would shorten the time limits of
+    /// an open transaction.
+    pub(super) fn drop_incomplete_scripts(&mut self) {
+        let is_incomplete = |request: &WriteRequest| request.incomplete_script().is_some();
+        while let Some(position) = self.waiting.iter().position(is_incomplete)
+            && let Some(request) = self.waiting.remove(position)
+        {
+            request.refuse(&self.shared, ProposeError::NotLeader);
+        }
+    }
+
     /// Refuses the waiting requests for which `is_dropped` holds. The error names the operation
     /// that blocks the writer, if there is one.
     fn drop_all(&mut self, is_dropped: impl Fn(&WriteRequest) -> bool) {

@@ -156,6 +156,11 @@ impl Staging {
         self.bytes
     }
 
+    /// The temporary name of the file.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Syncs the bytes written so far, so that finishing is fast.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_all().map_err(|error| durable::at(&self.path, &error))

@@ -3,6 +3,7 @@
 mod commands;
 mod random;
 mod requests;
+mod uploads;
 
 use serde_json::{Value, json};
 

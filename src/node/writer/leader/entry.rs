@@ -8,7 +8,6 @@ use std::io::Read as _;
 
 use serde_json::json;
 
-use crate::common::os::fs::File;
 use crate::engine::history::TRUNCATED;
 use crate::engine::run::effects::RequestEffects;
 use crate::engine::run::outcome::{Outcome, StatementResult};
@@ -18,6 +17,7 @@ use crate::engine::write::redact;
 use crate::engine::write::summary::RequestSummary;
 use crate::node::loads::StagedBody;
 use crate::node::proposals::ExecutedRequest;
+use crate::node::uploaded_script::UploadedScript;
 use crate::node::write_request::{Statements, WriteKind, WriteRequest};
 use crate::replication::command::record::{RequestRecord, WriteOrigin};
 use crate::replication::command::sender::insert_record;
@@ -109,9 +109,9 @@ fn describe_request(
             });
             RecordedRequest { payload, outcomes }
         }
-        (WriteKind::Script(staged, _, sender), _) => {
+        (WriteKind::Script(script, _, sender), _) => {
             let redact = if outcomes.contains(&None) { redact::no_op_sql } else { redact::script };
-            let (mut payload, is_script_cut) = script_excerpt(staged, redact);
+            let (mut payload, is_script_cut) = script_excerpt(script, redact);
             record = RequestRecord {
                 origin: WriteOrigin::Script,
                 is_script_truncated: is_script_cut,
@@ -138,10 +138,9 @@ fn describe_request(
 }
 
 /// Returns the redacted start of a script as a JSON array, and whether the script was truncated.
-fn script_excerpt(staged: &StagedBody, redact: fn(&str) -> String) -> (Vec<u8>, bool) {
+fn script_excerpt(script: &UploadedScript, redact: fn(&str) -> String) -> (Vec<u8>, bool) {
     let mut beginning = Vec::new();
-    let read = File::open(staged.path())
-        .and_then(|file| file.take(SCRIPT_BYTES_SHOWN as u64 + 1).read_to_end(&mut beginning));
+    let read = script.reader().take(SCRIPT_BYTES_SHOWN as u64 + 1).read_to_end(&mut beginning);
     if let Err(error) = &read {
         log::warn!("cannot read the script to quote it in its log entry: {error}");
     }

@@ -106,6 +106,9 @@ impl Leader {
         store.inbox_mut().note_requests_seen();
         store.queue_mut().drop_overdue();
         self.hold.expire();
+        if self.transactions.is_open() || self.hold.is_set() || store.queue().waiting().len() > 1 {
+            store.queue_mut().drop_incomplete_scripts();
+        }
         if let Some((requests, failure)) = self.proposer.poll_upload() {
             self.fail_upload(store, requests, failure);
         }
@@ -289,7 +292,7 @@ impl Leader {
             _ if requests.iter().any(WriteRequest::is_killed) => {
                 self.roll_back_killed(store, requests);
             }
-            Some(DraftError::Deposed) => self.refuse_all(requests, &ProposeError::NotLeader),
+            Some(DraftError::Cancelled) => self.refuse_all(requests, &ProposeError::NotLeader),
             Some(DraftError::Fault(fault)) if requests.len() == 1 => {
                 self.refuse_first(store, space, requests, &fault);
             }

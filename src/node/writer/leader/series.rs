@@ -52,7 +52,7 @@ impl Leader {
                     draft.parts.extend(more.parts);
                     draft.follow_ups.extend(next);
                 }
-                Err(DraftError::Deposed) => return Err(DraftError::Deposed),
+                Err(DraftError::Cancelled) => return Err(DraftError::Cancelled),
                 // The client sends this write again, and then gets an error for it alone.
                 Ok(_) | Err(DraftError::Fault(_)) => store.discard_draft(),
             }

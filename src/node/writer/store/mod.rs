@@ -96,10 +96,11 @@ impl Store {
         meanwhile::during(&mut || saver.save_meanwhile(inbox), || work(machine, drafter))
     }
 
-    /// Like `change`, for SQL in the draft. `work` gets a hook for its pauses, which periodically
-    /// calls `check` and serves the queued requests for snapshots.
+    /// Like `change`, for SQL in the draft. `work` gets a hook for its pauses, which always calls
+    /// `watch`, and periodically calls `check` and serves the queued requests for snapshots.
     pub(super) fn run_sql<T>(
         &mut self,
+        mut watch: impl FnMut(&Inbox),
         mut check: impl FnMut(),
         work: impl FnOnce(&mut Drafter, DraftBase<'_>, PauseHook<'_>) -> T,
     ) -> T {
@@ -107,6 +108,7 @@ impl Store {
         let (inbox, (base, mut source)) = (RefCell::new(inbox), machine.split());
         let mut paused_at = os::now();
         let mut pause = || {
+            watch(&inbox.borrow());
             if os::since(paused_at) < PAUSE_EVERY {
                 return;
             }
