@@ -62,7 +62,9 @@ pub(in crate::client) fn targets_without_waiting(
         Some(file) => file.to_string_lossy().into_owned(),
         None => targets.specs.iter().map(TargetSpec::id).collect(),
     };
-    let cache = session.downloads.get_or_init(|| Downloads::new(&inspect::temp_file_dir()));
+    let cache = session
+        .downloads
+        .get_or_init(|| Downloads::new(&inspect::temp_file_dir()).keeping_entries());
     TargetLocation::cache_all(
         targets.specs.iter_mut().map(|spec| &mut spec.location),
         &cache.scoped(&scope),

@@ -13,11 +13,14 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use super::recent_entries::RecentEntries;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::streams;
 use crate::recovery::backends::{BackendError, BackendKind, BoxedReader, StorageBackend, versions};
+use crate::recovery::restore::format::log_file;
+use crate::replication::storage::Entry;
 
 /// The cache uses at most the free space divided by this number. The rest is left for the
 /// databases.
@@ -31,6 +34,7 @@ const REQUESTS_AT_ONCE: usize = 8;
 #[derive(Clone, Default)]
 pub(crate) struct Downloads {
     cache: Option<Arc<DownloadCache>>,
+    recent: Option<Arc<RecentEntries>>,
     /// A prefix for the keys, which separates targets whose files have the same names.
     target: String,
     /// Whether a long catalogue is folded when it is read; see `catalogue::folding`.
@@ -51,6 +55,21 @@ impl Downloads {
     /// Creates a cache on the disk of `dir`. If that directory is not writable, nothing is cached.
     pub(crate) fn new(dir: &Path) -> Self {
         Self { cache: DownloadCache::create(dir).ok().map(Arc::new), ..Self::default() }
+    }
+
+    /// Also keeps the last log files in memory. That is for a client, because a node's budget has
+    /// no share for them.
+    #[must_use]
+    pub(crate) fn keeping_entries(self) -> Self {
+        Self { recent: Some(Arc::default()), ..self }
+    }
+
+    /// Decodes the log file with this `content`. `packed` is the same content after decryption.
+    pub(super) fn entries(&self, content: &[u8], packed: impl Read) -> Option<Vec<Entry>> {
+        match &self.recent {
+            Some(recent) => recent.get(content, || log_file::entries(packed)),
+            None => log_file::entries(packed),
+        }
     }
 
     /// Returns a view of the same cache with a separate namespace.

@@ -25,7 +25,7 @@
 //! | `timelines`, `lost_index` | which timelines exist; rebuilding a lost index |
 //! | `coverage` | the end of an archive, and the spans of time that it can restore |
 //! | `closed` | the old logs that need not be read |
-//! | `downloads` | the cache of one command's downloads |
+//! | `downloads`, `recent_entries` | the caches of one command's downloads and decoded log files |
 //! | `takeover` | opening the timeline from before a takeover |
 //! | `reader`, `time_search` | the entries of an archive; the entry for a point in time |
 //! | `fleet` | finding all databases below a prefix, from listings alone |
@@ -45,6 +45,7 @@ pub(super) mod lost_index;
 pub(super) mod open_target;
 pub(in crate::recovery) mod presence;
 pub(in crate::recovery) mod reader;
+mod recent_entries;
 pub(in crate::recovery) mod retention;
 mod settings;
 pub(super) mod single_file;

@@ -312,10 +312,10 @@ impl ArchiveStore {
     pub(super) fn entries_in(&self, name: &str) -> ArchiveLookup<Vec<Entry>> {
         let mut locked = None;
         let entries = self.parse(name, |content| match content {
-            EnvelopeContent::Unencrypted(packed) => log_file::entries(packed),
+            EnvelopeContent::Unencrypted(packed) => self.downloads.entries(packed, packed),
             EnvelopeContent::Encrypted(_, bytes) => {
                 let packed = self.keys.identities.open(bytes).map_err(|error| locked = Some(error));
-                log_file::entries(packed.ok()?)
+                self.downloads.entries(bytes, packed.ok()?)
             }
         })?;
         match locked {
@@ -340,7 +340,10 @@ impl ArchiveStore {
             EnvelopeContent::Encrypted(summary, _) => Some(summary),
             EnvelopeContent::Unencrypted(packed) => {
                 let mut summary = LogFileSummary::default();
-                log_file::entries(packed)?.iter().for_each(|entry| summary.push(entry));
+                self.downloads
+                    .entries(packed, packed)?
+                    .iter()
+                    .for_each(|entry| summary.push(entry));
                 Some(summary)
             }
         })
