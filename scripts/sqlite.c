@@ -149,7 +149,7 @@ static const char *quorlite_find_name(int *list, int number) {
  * with no changed row. */
 void quorlite_set_changes(sqlite3 *db, sqlite3_uint64 count) { db->nChange = count; }
 
-/* Lowers the limit of the main database's page cache to `kib`, or with 0 restores it. Unlike
+/* Changes the limit of the main database's page cache to `kib`, or with 0 restores it. Unlike
  * PRAGMA cache_size, this compiles no statement and leaves the memory for sorts as it is. */
 void quorlite_limit_cache(sqlite3 *db, int kib) {
   sqlite3BtreeSetCacheSize(db->aDb[0].pBt, kib ? -kib : db->aDb[0].pSchema->cache_size);
