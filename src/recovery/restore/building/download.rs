@@ -15,7 +15,7 @@ use crate::common::disk::durable;
 use crate::common::disk::pacing::WriteBehind;
 use crate::common::encrypt::{DecryptionError, Identities};
 use crate::common::os::fs::File;
-use crate::common::os::{self, BackgroundQueue, SpaceSource};
+use crate::common::os::{BackgroundQueue, SpaceSource};
 use crate::common::stats::Stat;
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
@@ -69,7 +69,6 @@ impl UnusableBackup {
 }
 
 /// Decrypts and decompresses a stored backup into `path`, and compares its SHA-256 with `recorded`.
-/// The file is not synced yet, because the log may still change it.
 pub(crate) fn download(
     stream: BoxedReader,
     path: &Path,
@@ -101,7 +100,7 @@ pub(crate) fn download(
     Ok(unpacked?)
 }
 
-/// Like [`download`], and then checks the database while it is synced. Returns its size.
+/// Like [`download`], and then checks the database. Returns its size.
 pub(in crate::recovery::restore) fn download_checked(
     (stream, recorded): (BoxedReader, Option<RecordedChecksum>),
     path: &Path,
@@ -111,15 +110,11 @@ pub(in crate::recovery::restore) fn download_checked(
     stop: &Stop,
 ) -> Result<u64, UnusableBackup> {
     let file = download(stream, path, recorded, identities, space, stop)?;
-    let local = |error: io::Error| UnusableBackup {
-        reason: error.to_string(),
-        cause: UnusableCause::LocalDisk,
-    };
-    let check = purpose.prepare_check(&file, protected).map_err(local)?;
-    file.verify().map_err(local)?;
-    let (report, synced) = os::join("sync", || check.run(path, stop), || durable::sync_file(path));
-    synced.map_err(local)?;
-    for warning in report?.loadable()? {
+    let check = purpose.prepare_check(&file, protected);
+    let check = check.and_then(|check| file.verify().map(|()| check)).map_err(|error| {
+        UnusableBackup { reason: error.to_string(), cause: UnusableCause::LocalDisk }
+    })?;
+    for warning in check.run(path, stop)?.loadable()? {
         log::warn!("the database to restore is intact, but: {warning}");
     }
     Ok(file.length())
@@ -141,7 +136,7 @@ impl UnpackedFile {
     }
 }
 
-/// Decompresses a backup into `path`. Fails unless it is a SQLite database. Another
+/// Decompresses a backup into `path` and syncs it. Fails unless it is a SQLite database. Another
 /// thread writes each chunk while this one decompresses the next.
 fn unpack(
     packed: impl Read,
@@ -151,7 +146,7 @@ fn unpack(
     let local = |reason: String| UnusableBackup { reason, cause: UnusableCause::LocalDisk };
     let failed = |error: io::Error| local(durable::at(path, &error).to_string());
     let dir = path.parent().map_or_default(PathBuf::from);
-    let reserve = os::margin(&dir, FREE_BYTES_MIN);
+    let reserve = crate::common::os::margin(&dir, FREE_BYTES_MIN);
     let room = Room { folder: dir, reserve, source: space.clone() };
     let mut upload = Upload::from_stored(packed, room)?;
     if upload.kind() != Kind::Database {
@@ -177,7 +172,9 @@ fn unpack(
         std::mem::swap(&mut chunk, &mut file.chunk);
         writing = writer.start("unpack", move || file.append_chunk());
     }
-    Ok(writing.wait().map_err(failed)?.checked)
+    let file = writing.wait().map_err(failed)?;
+    durable::sync(&file.plain, path).map_err(|error| local(error.to_string()))?;
+    Ok(file.checked)
 }
 
 impl From<DecryptionError> for UnusableBackup {
