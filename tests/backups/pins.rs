@@ -150,9 +150,30 @@ fn an_encrypted_pin_at_an_append_only_target_survives_prune() {
     run(&fresh, &format!("restore --pin before-upgrade --from {config}"), 2);
     assert_restores(&fresh, &format!("--from {config} --identity {key}"));
     run(&node, &format!("backups unpin before-upgrade --from {config}"), 0);
-    assert_eq!(pins(&node)[0]["health"], "missing", "only the leader writes the catalogue");
-    assert!(run(&node, "backups unpin before-upgrade", 0).contains("forgotten"));
     assert!(pins(&node).is_null());
+    assert!(run(&node, "backups unpin before-upgrade", 0).contains("forgotten"));
+}
+
+#[test]
+fn a_pin_can_be_given_up_after_its_server_is_gone() {
+    for is_lost in [false, true] {
+        let (target, fresh) = (TestTarget::new(), Server::fresh());
+        let config = target.config(&json!({ "timestamp": true }));
+        let (mut node, verify) = (server(&config), format!("verify --from {config}"));
+        pin_one_row(&node);
+        run(&node, "backups now", 0);
+        node.kill9();
+        if is_lost {
+            for name in target.names().into_iter().filter(|name| name.contains("pin-")) {
+                fs::remove_file(target.dir().join(name)).unwrap();
+            }
+            assert!(run(&fresh, &verify, 7).contains("Add --from"));
+        }
+        let unpin = format!("backups unpin before-upgrade --from {config}");
+        assert!(run(&fresh, &unpin, 0).contains(if is_lost { "forgotten" } else { "deleted" }));
+        run(&fresh, &verify, 0);
+        assert!(run(&fresh, &unpin, 1).contains("no target has a pin"));
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::client::point_in_time;
 use crate::client::session::{self, Session};
 use crate::common::util::advice::advice;
 use crate::recovery::backup::{self, OnDemandAnswer, PinRefusal, TargetOutcome};
-use crate::recovery::restore::PinName;
+use crate::recovery::restore::{PinName, note_unpinned};
 
 /// Takes a pinned backup at each target, and returns the server's report.
 pub(crate) fn pin(name: &PinName, session: &mut Session) -> Result<Value, Failure> {
@@ -58,13 +58,20 @@ pub(crate) fn unpin(
     let remove = |spec: backup::TargetSpec| {
         // The target is not treated as append-only (`false`), because, as for `prune`, the user has
         // supplied credentials that are allowed to delete.
-        let (result, backup, error) = match backup::remove_pin(&spec.location, &name, false) {
-            Ok(true) => ("deleted", Some(name.to_string()), None),
-            Ok(false) => ("absent", None, None),
-            Err(error) => ("failed", None, Some(error)),
+        let removed = backup::remove_pin(&spec.location, &name, false);
+        let note = || note_unpinned(&spec.location, &name).map_err(|error| error.to_string());
+        let (result, error, warning) = match removed.map(|was_there| (was_there, note())) {
+            Ok((true, Ok(_))) => ("deleted", None, None),
+            Ok((true, Err(error))) => {
+                ("deleted", None, Some(format!("verify will report the pin as missing: {error}")))
+            }
+            Ok((false, Ok(true))) => ("forgotten", None, None),
+            Ok((false, Ok(false))) => ("absent", None, None),
+            Ok((false, Err(error))) | Err(error) => ("failed", Some(error), None),
         };
+        let backup = matches!(result, "deleted" | "forgotten").then(|| name.to_string());
         let (label, place) = (spec.location.label.clone(), spec.place());
-        TargetOutcome { label, place, result: result.to_owned(), backup, error, warning: None }
+        TargetOutcome { label, place, result: result.to_owned(), backup, error, warning }
     };
     let targets: Vec<_> =
         point_in_time::targets(from, session)?.specs.into_iter().map(remove).collect();

@@ -89,7 +89,7 @@ pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, Lo
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,
 };
-pub(crate) use pins::{fetch_pin, verify_pins};
+pub(crate) use pins::{fetch_pin, note_unpinned, verify_pins};
 pub(crate) use reading::closed::closed_logs;
 pub(crate) use reading::contents::may_be_ahead_of;
 pub(crate) use reading::downloads::Downloads;

@@ -35,7 +35,7 @@ use crate::common::disk::durable;
 use crate::common::os::{SpaceSource, fs};
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
-use crate::recovery::backends::optional;
+use crate::recovery::backends::{BackendPurpose, FileRole, PutRequest, optional};
 
 /// A pin in the response of `GET /backups`.
 #[derive(Serialize, Deserialize)]
@@ -134,7 +134,8 @@ pub(crate) fn verify_pins(
     for pin in pins {
         if matches!(pin.files(), PinFiles::Absent) {
             return Err(ArchiveError::Damaged(format!(
-                "the pinned backup {} is missing. Put its files back, or give it up with `{}`",
+                "the pinned backup {} is missing. Put its files back, or give it up with `{}`. \
+                 Add --from if its server or protect no longer runs",
                 source.backend.locate(&pin.path),
                 advice!("quorlite backups unpin {}", pin.name.to_string())
             )));
@@ -143,6 +144,27 @@ pub(crate) fn verify_pins(
         fs::remove_file(&path).map_err(|error| ArchiveError::Local(error.to_string()))?;
     }
     Ok(count)
+}
+
+/// Stores a note that the files of `pin` are gone on purpose, if the target would otherwise show it
+/// as missing. Returns whether that was needed.
+pub(crate) fn note_unpinned(
+    location: &TargetLocation,
+    pin: &PinName,
+) -> Result<bool, ArchiveError> {
+    let stop = Stop::default();
+    if !OpenTarget::for_location(location, &stop)?.pins()?.iter().any(|other| other.name == *pin) {
+        return Ok(false);
+    }
+    let backend = location.address.open(BackendPurpose::Archive, &stop);
+    let backend = backend.map_err(|error| ArchiveError::Usage(error.to_string()))?;
+    backend.put(PutRequest {
+        name: &pin.note_file(&*backend),
+        content: FileRole::Catalogue,
+        source: &mut "{}\n".as_bytes(),
+        may_replace: &mut || Ok(()),
+    })?;
+    Ok(true)
 }
 
 fn fetch_from(

@@ -188,6 +188,10 @@ pub(in crate::recovery::backup) fn pin(
         source: &mut record.as_bytes(),
         may_replace: &mut || Ok(()),
     })?;
+    // The note about an earlier pin of this name would hide the loss of this one from `verify`.
+    if !job.plan.is_append_only && name.has_note(backend) == Ok(true) {
+        backend.remove(&name.note_file(backend)).ok();
+    }
     log::info!("stored the pinned backup {name} ({stored_bytes} bytes) at {}", backend.describe());
     drop(waiting);
     check_pins(job, keeper, Some(name));

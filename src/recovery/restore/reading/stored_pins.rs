@@ -56,7 +56,7 @@ impl StoredPin {
 
     /// Reads the pins that a listing of the backups' directory shows, and the `known` ones of the
     /// catalogue, sorted by name. Pins with missing files are included, so that the user sees the
-    /// loss.
+    /// loss, unless a note says that they were deleted on purpose.
     pub(in crate::recovery::restore) fn in_listing(
         backend: &dyn StorageBackend,
         files: &[ListedFile],
@@ -66,7 +66,14 @@ impl StoredPin {
             PinName::of_backup(&file.name, backend).or(PinName::of_record(&file.name, backend))
         };
         known.extend(files.iter().filter_map(name_in));
-        known.into_iter().map(|name| Self::read(backend, name, files)).collect()
+        let mut pins = Vec::new();
+        for name in known {
+            let pin = Self::read(backend, name, files)?;
+            if !(matches!(pin.files(), PinFiles::Absent) && pin.name.has_note(backend)?) {
+                pins.push(pin);
+            }
+        }
+        Ok(pins)
     }
 
     /// Reads one pin. Its backup is looked up at the target unless it is among the `listed` files.
@@ -103,6 +110,15 @@ impl PinName {
 
     pub(crate) fn record_file(&self, backend: &dyn StorageBackend) -> String {
         format!("{}.{PIN_PREFIX}{self}.json", backend.name())
+    }
+
+    /// The file that `unpin --from` leaves, because only the leader writes the catalogue.
+    pub(crate) fn note_file(&self, backend: &dyn StorageBackend) -> String {
+        format!("{}.unpinned-{self}.json", backend.name())
+    }
+
+    pub(crate) fn has_note(&self, backend: &dyn StorageBackend) -> Result<bool, BackendError> {
+        Ok(optional(backend.stat(&self.note_file(backend)))?.is_some())
     }
 
     pub(super) fn of_backup(file: &str, backend: &dyn StorageBackend) -> Option<Self> {
