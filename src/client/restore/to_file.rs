@@ -19,6 +19,7 @@ use crate::client::session::Session;
 use crate::client::terminal::warn;
 use crate::common::os::{self, fs::File};
 use crate::common::util::advice::Advice;
+use crate::recovery::restore::RestoredFile;
 
 /// Restores the newest state at these `targets` in the place of a lost file. `advised` is the
 /// command that does the same, and has the options for a choice.
@@ -108,11 +109,14 @@ impl<'n> FileRestore<'n> {
         }
         let file = replacement.as_ref().map_or(name, |file| &file.path);
         let time = fetched.time.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
+        // Without a recorded header, a replacement may have taken the WAL mode of the old file.
+        let is_as_hashed = replacement.is_none()
+            || fetched.protected.as_ref().is_some_and(RestoredFile::has_header);
         let facts = sidecar::BackupFacts {
             taken_at: time.map(sidecar::format_time),
             is_verified: source.is_verified(),
             origin: fetched.ancestry,
-            sha256: fetched.sha256,
+            sha256: fetched.sha256.filter(|_| is_as_hashed),
             settings,
             ..sidecar::BackupFacts::default()
         };
