@@ -1,10 +1,14 @@
 //! Tests the targets that `ssh` and `rclone` reach.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use super::Machine;
-use crate::client::program::{RunOutput, quorlite_alone};
+use crate::backups::test_target::{WAIT_MAX, status};
+use crate::client::program::{RunOutput, quorlite, quorlite_alone};
+use crate::support::eventually;
+use crate::support::server::Options;
 use crate::support::skipping::skip_if_missing;
 
 /// A shell would run something for each part of this name, and U+201B is an escape for `rclone`.
@@ -69,8 +73,36 @@ fn a_remote_restore_finds_the_log_files_without_trying_their_names() {
     run(&machine, &["restore", "--from", url, "-o", "back.db"]).expect();
     assert_eq!(machine.rows("back.db"), 2);
     let calls = fs::read_to_string(machine.path("bin/calls")).unwrap();
-    let is_probe = |call: &str| call.contains("ls -ldnL") && call.contains(".log/0");
-    assert!(calls.contains("ls -lnA") && !calls.lines().any(is_probe), "{calls}");
+    let is_probe = |call: &&str| call.contains("ls -ldnL") && call.contains(".log/0");
+    let probes = BTreeSet::from_iter(calls.lines().filter(is_probe));
+    assert!(calls.contains("ls -lnA") && probes.len() == 1, "only the end is confirmed: {calls}");
+}
+
+#[test]
+fn a_remote_restore_finds_log_files_that_are_symbolic_links() {
+    let machine = machine();
+    fs::create_dir(machine.path("far")).unwrap();
+    let url =
+        format!("file://{}?same_disk=true&min_free=0&log=50ms", machine.path("far").display());
+    let mut node = Options::default().flags(&["-auto-backup", &url]).start();
+    node.execute(&["CREATE TABLE t(v)"]);
+    quorlite(&node, &["backups", "now"]).run().expect();
+    for _ in 0..3 {
+        node.execute(&["INSERT INTO t VALUES(1)"]);
+        let entry = node.get("/db/digest").json()["index"].as_u64();
+        eventually("the entry is archived", WAIT_MAX, || {
+            (status(&node)["log"]["last_entry"].as_u64() >= entry).then_some(())
+        });
+    }
+    // Without a sync or a clean stop, the index lacks the newest files.
+    node.kill9();
+    let (log, elsewhere) = (machine.path("far/quorlite.db.gz.log"), machine.path("bin"));
+    for name in Vec::from_iter(fs::read_dir(&log).unwrap().map(|file| file.unwrap().file_name())) {
+        fs::rename(log.join(&name), elsewhere.join(&name)).unwrap();
+        symlink(elsewhere.join(&name), log.join(&name)).unwrap();
+    }
+    run(&machine, &["restore", "--from", "ssh://user@nas/~/far", "-o", "back.db"]).expect();
+    assert_eq!(machine.rows("back.db"), 3);
 }
 
 #[test]

@@ -249,12 +249,14 @@ impl ArchiveStore {
             };
             let listing = self.storage.lists_at_once().then(|| self.storage.list(&self.path("")));
             let listed = listing.map(names).transpose()?.flatten();
-            let has = |path: &str| {
-                listed.as_ref().map_or_else(|| self.has(path), |all| Ok(all.contains(path)))
+            // A listing omits symbolic links, so it cannot prove that the next file is missing.
+            let has = |path: &str, is_next: bool| match &listed {
+                Some(all) if all.contains(path) || !is_next => Ok(all.contains(path)),
+                Some(_) | None => self.has(path),
             };
             let mut number = run.files.end;
             while number < run.files.end.saturating_add(MISSING_MAX) {
-                if has(&self.path(&run.file(number)))? {
+                if has(&self.path(&run.file(number)), number == run.files.end)? {
                     run.files.end = number + 1;
                 }
                 number += 1;
