@@ -21,6 +21,9 @@ use crate::engine::sql::nesting::TransactionNesting;
 const GIVES_UP: &str = "--keep-going stops at this error, because the rest of the input may rely \
                         on a transaction or session that is lost";
 
+const KILLED_SEVERAL: &str = "--keep-going stops at this error, because the killed write was sent \
+                              together with others, and none of them was done";
+
 impl<F: Frontend> Runner<'_, F> {
     /// Sends all pending statements.
     pub(in crate::client) fn send(&mut self) -> RunResult {
@@ -157,6 +160,10 @@ impl<F: Frontend> Runner<'_, F> {
                 if statement.kind == StatementKind::Begin {
                     self.give_up();
                 }
+                // Continuing would skip the wrong write, and send the killed one again.
+                if self.sender.stream.has_killed_several {
+                    self.give_up_with(KILLED_SEVERAL);
+                }
                 let (error, place) =
                     (RunError::Sql(self.aim(error.failure())), ErrorPlace::at(statement.line()));
                 stop = self.fail_in(role, error, place).err();
@@ -190,11 +197,15 @@ impl<F: Frontend> Runner<'_, F> {
     /// `--keep-going`. If the input is one request, the server has applied this rule, and all its
     /// results are reported.
     pub(in crate::client) fn give_up(&mut self) {
+        self.give_up_with(GIVES_UP);
+    }
+
+    fn give_up_with(&mut self, remark: &str) {
         if self.transaction_rule == TransactionRule::Stop
             && self.delivery == Delivery::Session
             && std::mem::take(&mut self.keeps_going)
         {
-            self.session.terminal.remark(GIVES_UP);
+            self.session.terminal.remark(remark);
         }
     }
 

@@ -86,7 +86,7 @@ impl StatementSender {
         pending: &PendingStatements,
         options: &SendOptions,
     ) -> SentRequest {
-        self.stream.has_lost_transaction = false;
+        (self.stream.has_lost_transaction, self.stream.has_killed_several) = (false, false);
         let limit = self.window.into_iter().chain(self.statements_max).min();
         let run = next_run(pending, limit.unwrap_or(usize::MAX));
         if self.copy.as_ref().is_some_and(TransactionCopy::is_detached)

@@ -44,6 +44,9 @@ pub(in crate::client) struct HranaStream {
     pub(in crate::client) is_open: bool,
     /// Whether the last request found its transaction lost, or was killed.
     pub(in crate::client) has_lost_transaction: bool,
+    /// Whether the last request was killed while it held several writes that commit by themselves.
+    /// The kill undoes all of them, and the first gets the error even if another was running.
+    pub(in crate::client) has_killed_several: bool,
     /// The error code, if any, with which the server refused the last request as a whole.
     pub(in crate::client) last_error: Option<ErrorCode>,
     /// Whether the session may have temporary objects or pragmas, which a query outside it would
@@ -285,6 +288,8 @@ impl HranaStream {
                         code.starts_with("TRANSACTION_") || code == KILLED_STEP;
                     if code == KILLED_STEP {
                         cancel::renew_tag();
+                        self.has_killed_several =
+                            group[0].may_share_request() && (groups.len() > 1 || group.len() > 1);
                     }
                     let cause = SqlCause::classify(Some(&code), &message);
                     let index = (inserts_done < group.len()).then_some(start + inserts_done)?;

@@ -56,6 +56,22 @@ fn client_script() {
 }
 
 #[test]
+fn client_script_does_not_send_a_killed_write_again() {
+    let server = node();
+    let rest = "UPDATE t SET v = 2;\n".repeat(20);
+    // The first two writes share a request, in a series or in a run of INSERTs.
+    for first in ["DELETE FROM t", "INSERT INTO t VALUES(1)"] {
+        let script = format!("{first};\n{RUNAWAY};\n{rest}");
+        fs::write(server.temp_dir().join("long.sql"), script).unwrap();
+        let mut terminal = start(&server, &["script", "--keep-going", "long.sql"]);
+        assert_eq!(kill(&server, &runaway(&server)), 200, "the kill");
+        terminal.expect(KILLED);
+        terminal.assert_exits(1);
+        assert_rows(&server, "");
+    }
+}
+
+#[test]
 fn client_sqlite3() {
     check_kill_and_ctrl_c(&["sqlite3", "app.db", ".read long.sql"]);
 }
