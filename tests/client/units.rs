@@ -38,7 +38,8 @@ fn options() {
     let help = |words: &[&str]| quorlite_alone(home.path(), &[words, &["--help"]].concat()).run();
     help(&["verify", "--max-age", "7x"]).fails(2, "7x");
     let all = help(&[]).expect();
-    let lines = all.lines().take_while(|line| !line.starts_with("Options"));
+    let lines = all.lines().skip_while(|line| *line != "Commands:");
+    let lines = lines.take_while(|line| !line.starts_with("Options"));
     let commands = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     for command in commands.filter(|name| !["", "help", "sqlite3"].contains(name)) {
         for (option, value) in options_in(&help(&[command]).expect()) {
