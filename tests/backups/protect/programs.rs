@@ -120,7 +120,7 @@ fn rclone_stores_any_name() {
 fn a_server_runs_neither_program_for_a_client() {
     let server = crate::support::server::Server::fresh();
     for url in ["ssh://nas/backups", "rclone:nas:backups"] {
-        let output = crate::client::program::quorlite(&server, &["backups", "add", url]).run();
+        let output = quorlite(&server, &["backups", "add", url]).run();
         assert!(
             output.status != Some(0) && output.stderr.contains("it runs a command"),
             "{}",

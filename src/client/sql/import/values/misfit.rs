@@ -132,6 +132,22 @@ impl Misfit {
         )
     }
 
+    fn may_be_tsv(&self) -> String {
+        let Misfit { column, value, .. } = self;
+        format!(
+            "{value:?} in column {column:?} can be read in two ways: say --tsv if \"query \
+             --format tsv\" wrote the file, else --separator tab"
+        )
+    }
+
+    fn may_be_null(&self) -> String {
+        format!(
+            "column {:?} has \\N, which is NULL in some files: say --tsv if \"query \
+             --format tsv\" wrote it, else --null '\\N'",
+            self.column
+        )
+    }
+
     fn message(&self) -> String {
         let Misfit { column, value, problem } = self;
         match *problem {
@@ -163,10 +179,7 @@ impl Misfit {
                  --decimal point or --decimal comma, or text with --decimal as-is"
             ),
             Problem::QuotedNumber => self.may_be_exported(),
-            Problem::MaybeTsv => format!(
-                "{value:?} in column {column:?} can be read in two ways: say --tsv if \"query \
-                 --format tsv\" wrote the file, else --separator tab"
-            ),
+            Problem::MaybeTsv => self.may_be_tsv(),
             Problem::TooManyDigits => format!(
                 "{value:?} is an integer of more than 64 bits, and would lose digits in column \
                  {column:?}: import it into a TEXT column"
@@ -201,10 +214,7 @@ impl Misfit {
                 "{value:?} is quoted or otherwise marked as text, so it is not converted for column \
                  {column:?}: {remedy}, {OR_STORE}"
             ),
-            Problem::MaybeNull => format!(
-                "column {column:?} has \\N, which is NULL in some files: say --tsv if \"query \
-                 --format tsv\" wrote it, else --null '\\N'"
-            ),
+            Problem::MaybeNull => self.may_be_null(),
             Problem::HalfSurrogate => format!("{column:?} has half a surrogate pair: correct it"),
         }
     }
