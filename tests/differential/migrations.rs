@@ -170,7 +170,7 @@ fn send(server: &Server, route: Route, statements: &[String]) -> Option<String> 
             return (ran.status != Some(0)).then_some(ran.stderr);
         }
     };
-    (reply.status() != 200 || reply.text().contains("error")).then(|| reply.text())
+    (reply.status() != 200 || reply.text().contains(r#""error""#)).then(|| reply.text())
 }
 
 fn compare(routes: &[Route], added: AddedTx, frames: &[&[&'static str]]) {

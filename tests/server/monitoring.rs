@@ -62,8 +62,11 @@ fn a_scrape_counts_the_problems_of_doctor_with_and_without_a_majority() {
             let problems = server.get("/doctor").json()["problems"].as_array()?.clone();
             let count = f64::from(u32::try_from(problems.len()).ok()?);
             let series = format!("quorlite_findings{{kind=\"{kind}\",level=\"problem\"}}");
-            metric(server, &series)?;
-            (count > 0.0 && metric(server, "quorlite_problems") == Some(count)).then_some(())
+            let scrape = server.get("/metrics").text();
+            let scraped = Vec::from_iter(scrape.lines().filter(|line| line.contains("problem")));
+            eprintln!("{problems:?} {scraped:?}");
+            value_in(&scrape, &series)?;
+            (count > 0.0 && value_in(&scrape, "quorlite_problems") == Some(count)).then_some(())
         });
     };
     for server in [&first, &second, &third] {

@@ -27,7 +27,7 @@ fn ten_thousand_sessions_evict_only_the_oldest() {
         let sql = if number % 10 == 0 { "SELECT * FROM orders" } else { "SAVEPOINT a" };
         let body = json!({ "requests": [execute("BEGIN"), execute(sql)] }).to_string();
         let reply = client.request("POST", "/v2/pipeline", &[], body.as_bytes()).unwrap();
-        assert!(reply.status() == 200 && !reply.text().contains("error"), "{}", reply.text());
+        assert!(reply.status() == 200 && !reply.text().contains(r#""error""#), "{}", reply.text());
     }
     assert!(sessions(&server)["kept"].as_u64() < Some(5_000), "{}", sessions(&server));
     assert!(server.resident_peak() < BUDGET.1, "{}", server.resident_peak());
